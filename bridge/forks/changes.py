@@ -13,6 +13,8 @@ from typing import Final, NamedTuple
 
 from bridge.a2a.turns.repeats import is_declared
 from bridge.calls.identity.keys import MASKS
+from bridge.resume.bookkeeping import covers_file, place_of
+from bridge.step_kinds import DATABASES
 
 BINARY: Final = "(binary)"
 """Begins the one line that stands for a file which is no text."""
@@ -60,12 +62,13 @@ class Difference(NamedTuple):
 
 
 class Rules(NamedTuple):
-    """The user's declarations, the directories for temporary files, and the databases with stored sessions."""
+    """The user's declarations, the temporary directories, the databases with sessions, and the bookkeeping."""
 
     masks: Sequence[re.Pattern[str]] = ()
     repeatable: Sequence[str] = ()
     temporary: Collection[str] = ()
     sessions: Collection[str] = ()
+    books: Collection[str] = ()
 
     def differences(self, killed: Changes, unkilled: Sequence[Changes]) -> list[Difference]:
         """Returns the places in which a killed run equals none of the unkilled ones."""
@@ -105,6 +108,8 @@ class Rules(NamedTuple):
     def _excuse(self, place: Place, change: Change) -> str:
         if is_declared(place.path, self.repeatable):
             return "declared repeatable"
+        if covers_file(self.books, place.path) or place_of(DATABASES + place.path, place.table) in self.books:
+            return "the agent's bookkeeping, which a resume writes again"
         if place.table and place.path in self.sessions:
             return "a framework's session store, which keeps traces of a rewind"
         if _CODING_AGENT.search(place.path):

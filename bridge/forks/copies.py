@@ -71,6 +71,7 @@ class Original:
         requests: its stored requests.
         recordings: what a further run would be given, by call.
         shown: the output that its clients have seen.
+        has_skipped: a resume has skipped rounds, so no single run has made all its calls.
     """
 
     def __init__(self, entries: Sequence[Entry]) -> None:
@@ -84,10 +85,15 @@ class Original:
                 and entry.body
                 and not entry.body.startswith(CONTENT_BEGINS)
             ):
-                history.apply(entry.seq, entry.kind, body := parse_stored(entry.body))
+                body = parse_stored(entry.body)
+                if body.get("phase") != CallPhase.RESUME:  # the steps that a resume has dropped have happened
+                    history.apply(entry.seq, entry.kind, body)
                 if entry.kind is Kind.CALL:
                     self.requests.apply(entry.seq, self.calls.setdefault(entry.seq, body))
         self.recordings = history.unused
+        self.has_skipped = any(
+            body["phase"] == CallPhase.RESUME and "skipped" in body for body in self.calls.values()
+        )
         self._in_doubt = {each["call"] for each in self.calls.values() if each.get("unknown")}
 
     def may_have_happened(self, recording: Recording) -> bool:
@@ -162,10 +168,13 @@ class Copy:
         calls = original.calls.values()
         self._runs = 1 + max((each.get("run", 0) for each in calls), default=0)
         tried = {each["call"] for each in calls if each["phase"] == CallPhase.INTENT}
+        # The answer to such a request presumes rounds that the agent's own request lacks.
+        spliced = {body["call"] for body in calls if original.has_skipped and "spliced" in body}
         self.kept = {
             call: each
             for call, each in original.recordings.items()
             if (call in tried or each.outcome is Outcome.ANSWERED)
+            and call not in spliced
             and (only is None or call in only)
             and (call < self._step or original.may_have_happened(each))
         }

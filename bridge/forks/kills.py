@@ -2,7 +2,7 @@
 
 The recordings answer a call although it differs, as a real server would. The run that first makes a call *adopts*
 its recording, which then has that call's identity. So a re-run and a restored turn find their recordings by the
-rules of a real journal, and only a miss under those rules costs something.
+rules of a real journal, and only a miss under those rules costs something. ``killed_runs`` lets it resume.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.ledger import CallPhase
 from bridge.calls.stored.requests import StoredRequest
 from bridge.forks.regression import Comparison, Expected, Match
+from bridge.resume.bookkeeping import covers_file
 from bridge.step_kinds import StepKind, database_of
 from bridge.steps import warm_up
 from bridge.steps.history import History
@@ -94,6 +95,7 @@ class Cost:
         step: when the agent was killed.
         paid: the model calls that were paid again.
         repeated: the effects that were repeated.
+        is_resumed: the re-run has resumed from the model's transcript.
         is_same: whether the task had the same result; None if a review would have come first.
     """
 
@@ -101,8 +103,14 @@ class Cost:
     paid: int = 0
     repeated: int = 0
     reviews: int = 0
+    is_resumed: bool = False
     is_same: bool | None = True
     faults: list[Fault] = field(default_factory=list)
+
+    @property
+    def recovery(self) -> str:
+        """The way of recovery that the kill has taken."""
+        return "review" if self.reviews else "resume" if self.is_resumed else "replay"
 
     def note_review(self, fault: Fault) -> None:
         """Notes that the task would stop here."""
@@ -130,6 +138,8 @@ class Kill(Comparison):
         asked: the model calls and the effects, by name.
         made: the steps that a run has adopted, by number.
         lost_turns: a prompt that lacks earlier turns of its recording, in words, or "".
+        divergence: why the last call needs a review unless its run starts over, or None.
+        is_spliced: a call was answered by its place, so a provider would get other prompts than the agent sends.
         on_model_call: called with the number of each model call in the fork.
     """
 
@@ -143,6 +153,8 @@ class Kill(Comparison):
     asked: dict[str, Asked] = field(default_factory=dict)
     on_model_call: Callable[[int], None] = lambda _: None
     lost_turns: str = ""
+    divergence: Fault | None = None
+    is_spliced: bool = False
     _drift: str = ""
     made: dict[int, _Made] = field(default_factory=dict)
     _all: dict[int, Expected] = field(default_factory=dict)
@@ -152,6 +164,7 @@ class Kill(Comparison):
 
     def match(self, history: History, call: Call, path: str, sent: StoredRequest) -> Match | None:
         """See ``Comparison.match``. The agent is killed while it waits for the victim's answer."""
+        self.forget(history.dropped)
         step, expected = rules_of(call).describe(call), {**self.expected}
         is_exact, self._drift = history.find(step) is not None, ""
         self.has_rerun |= self.killed_run not in (0, history.run)
@@ -172,8 +185,30 @@ class Kill(Comparison):
 
     def kill_run(self, run: int, when: str) -> None:
         """Kills the agent, and expects all calls of its re-run."""
-        self.killed_run, self.expected, self.cost.step = run, {**self._all}, when
+        self.killed_run, self.cost.step = run, when
+        self.start_over()
         self.kill()
+
+    def start_over(self) -> None:
+        """Expects all calls again, from a new run."""
+        self.expected, self.divergence = {**self._all}, None
+
+    def forget(self, calls: Collection[int]) -> None:
+        """Stops expecting the steps that a resume leaves out."""
+        self.expected = {number: step for number, step in self.expected.items() if number not in calls}
+
+    def hold(self) -> None:
+        """Ends the trial with the review of its ``divergence``, if it has one."""
+        if self.divergence is not None:
+            self.cost.note_review(self.divergence)
+            self.note_difference(self.divergence.cause)
+            self.divergence = None
+
+    @property
+    def unused_effects(self) -> list[int]:
+        """The effects of the killed run that its re-run has yet to make."""
+        left = (number for number in self.made if self.killed_run and number in self.expected)
+        return [number for number in left if Effect(self.expected[number].intent.get("effect", "")).guarded]
 
     def _note_asked(self, found: Match, now: _Made) -> None:
         is_paid, is_command = now.step.is_paid, self._is_guarded_command(found.recording)
@@ -198,6 +233,7 @@ class Kill(Comparison):
         left = self._candidates(history, call)
         alike = [each for each in left if each.label == call.label]
         alike = alike or [each for each in left if varying_words(each, step)]
+        skipped = (made.call.label for number, made in self.made.items() if number in history.dropped)
         if found is None and alike:
             number = alike[0].call
             self.difference, found = before, history.unused[number]
@@ -206,14 +242,17 @@ class Kill(Comparison):
             self._drift = drift.in_words(recorded.request, sent, call.api, paths)
             found.accept(step)
             found.header_keys = None
+        elif found is None and step.effect.guarded and call.label in skipped:
+            cause = f"a resume skips the round that made {call.label}, but the agent makes that call again"
+            self.cost.repeated += 1
+            self.cost.faults.append(Fault(cause, "make that call in a tool that the model orders"))
         elif found is None and not (step.is_paid or step.effect.guarded or step.kind is StepKind.COMMAND):
             self.difference, unused = (
                 before,
                 (each for each in history.unused_effects() if each.run != history.run),
             )
             if warm_up.is_new_read(step, left) and warm_up.sees_effects(step, {each.target for each in unused}):
-                self.cost.note_review(Fault(f"{call.label}: {warm_up.TOO_EARLY}", "make that read in every task"))
-                self.note_difference(warm_up.TOO_EARLY)
+                self.divergence = Fault(f"{call.label}: {warm_up.TOO_EARLY}", "make that read in every task")
         return found
 
     def _note_miss(self, found: Match, first: _Made, now: _Made) -> None:
@@ -226,8 +265,7 @@ class Kill(Comparison):
             self.cost.faults.append(Fault(cause, KEEP_TURNS if drift.LOST_TURNS in cause else mask))
         elif call.effect.guarded or self._is_guarded_command(found.recording):
             declaration = avoided(call.label, database_of(call.target), call.kind)
-            self.cost.note_review(Fault(cause, f"{steady}. Or, if a repeat does no harm, {declaration}"))
-            self.note_difference(cause)
+            self.divergence = Fault(cause, f"{steady}. Or, if a repeat does no harm, {declaration}")
 
     def _is_guarded_command(self, recording: Recording) -> bool:
         text = recording.label.partition(" ")[2]
@@ -242,14 +280,23 @@ class Kill(Comparison):
 
         A run may skip any read or repeatable step, such as those with which a new process fills a cache.
         """
-        skipped = [self.expected.pop(each) for each in self.made if self.killed_run and each in self.expected]
+        effects = [self.expected[number] for number in self.unused_effects]
+        self.forget(self.made if self.killed_run else ())
         self.expected = {
             number: each
             for number, each in self.expected.items()
             if each.intent.get("api") in MODELS or Effect(each.intent.get("effect", "")).guarded
         }
-        effects = (each for each in skipped if Effect(each.intent.get("effect", "")).guarded)
-        return None if has_checkpoint else next(effects, None)
+        return effects[0] if effects and not has_checkpoint else None
+
+
+def repeated_by(plan: Mapping[str, Any] | None, uses: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
+    """Returns the unrecorded uses that a ``resume`` entry repeats or reviews. A replay repeats all."""
+    if plan is None:
+        return [*uses]
+    if "review" in plan:
+        return [use for use in uses if use[1] in plan["review"]["places"]]
+    return [use for use in uses if "repeats" in plan and not covers_file(plan.get("places", ()), use[1])]
 
 
 def faults_of(uses: Iterable[tuple[str, str]], language: str = PYTHON) -> list[Fault]:
@@ -294,10 +341,12 @@ def as_set_in(place: str, fix: str) -> str:
     return _FLAG.sub(setting, fix) if place else fix
 
 
-def first_other_request(killed: Mapping[str, Asked], unkilled: Mapping[str, Asked]) -> str:
+def first_other_request(
+    killed: Mapping[str, Asked], unkilled: Mapping[str, Asked], *, is_spliced: bool = False
+) -> str:
     """Returns how a kill has changed a later request, or "". Its recorded answer hides that from the result."""
     for name, now in killed.items():
-        usual = unkilled.get(name, now)
+        usual = now if is_spliced and now.is_paid else unkilled.get(name, now)
         if now.messages != usual.messages:
             return f"the prompt of {name} has {now.messages} messages instead of {usual.messages}"
         if now.drift and not usual.drift:

@@ -12,19 +12,23 @@ from bridge.advice import OWN_QUEUE
 from bridge.calls.identity.keys import Call, outline
 from bridge.calls.services.apis import MODELS, Api
 from bridge.calls.stored.ledger import CallPhase
+from bridge.calls.stored.requests import StoredRequest
+from bridge.forks.kills import Kill
 from bridge.forks.regression import OWN_JOB, REVIEWED_JOB, Comparison, Match, mcp_stand_in
 from bridge.jsontext import write
 from bridge.step_kinds import StepKind
 from bridge.steps.history import History
+from bridge.steps.kinds.catalog import rules_of
 from bridge.steps.kinds.value import Report
 from bridge.steps.machine import EFFECT_WAIT_MS
+from sidecar.proxy.http.loops import LoopCall
 from sidecar.proxy.http.mcp_lists import name_of
-from sidecar.proxy.http.performers import HttpPerformer, http_of
+from sidecar.proxy.http.performers import HttpPerformer, ModelPerformer, http_of
 from sidecar.proxy.messages import Response, UpstreamFailed, single_chunk
 from sidecar.proxy.recorder import Recorder
 from sidecar.proxy.replay import local_output
 from sidecar.proxy.steps import OpenStep, StepRequest, run_step
-from sidecar.recording.journal import CallRefused
+from sidecar.recording.journal import CallRefused, fenced
 from sidecar.records import Json
 from sidecar.runtime.agent_state.runs import Run
 
@@ -71,13 +75,24 @@ class OfflineRecorder(Recorder):
         comparison, loop = self.comparison, asyncio.get_running_loop()
         if comparison is not None and run.task == comparison.task and not is_question:
             left, deadline = -1, 0.0
+            if isinstance(comparison, Kill) and run.history is not None:
+                comparison.forget(run.history.dropped)
             while comparison.awaits_steps(run.number):
                 if left != len(comparison.expected):
                     left, deadline = len(comparison.expected), loop.time() + EFFECT_WAIT_MS / 1000
                 elif loop.time() > deadline:
                     break
                 await asyncio.sleep(_POLL_S)
-        return await self.steps.may_end_turn(run, is_question=is_question)
+        may_end = await self.steps.may_end_turn(run, is_question=is_question)
+        if is_question or not (may_end and isinstance(comparison, Kill) and run.task == comparison.task):
+            return may_end
+        return not (comparison.unused_effects and await self._start_over(run, comparison))
+
+    async def _start_over(self, run: Run, kill: Kill) -> bool:
+        """Gives up a re-run that has diverged, where a real sidecar would. Returns whether it has."""
+        if has_stopped := await (await self.steps.of_run(run)).resume.start_over(kill.unused_effects):
+            kill.start_over()
+        return has_stopped
 
     async def _forward_exempt(self, request: StepRequest) -> None:
         call = request.call
@@ -110,9 +125,16 @@ class OfflineRecorder(Recorder):
         if call.api in MODELS and request.on_model_call is not None:
             await request.on_model_call([run], call.body)
         journal = self.steps.journal(run)
+        if "is_books" in request.members:
+            history = (await self.steps.of(journal)).history
+            if history.resumes and history.find(rules_of(call).describe(call)) is None:
+                await request.forward()  # to a copy of the agent's store, or to a server that the user has allowed
+                return
         with ExitStack() as choosing:
             await self._choosing.acquire()
             choosing.callback(self._choosing.release)
+            if run.halting and run.number > 1:  # it starts over, so its further calls count for nothing
+                raise fenced()
             driver = await self.steps.of(journal)
             await run.conversation.note_call(call, has_read=driver.transactions is not None)
             comparison.tolerance.note(call.fresh)
@@ -123,12 +145,29 @@ class OfflineRecorder(Recorder):
             is_http = isinstance(request.performer, HttpPerformer)
             comparison.ends = http_of(request).request.ends if is_http else None
             step = OpenStep(self._env, journal, driver, request)
-            if (found := comparison.match(driver.history, call, request.path, sent)) is None:
+            if (found := await self._match(step, comparison, sent)) is None:
                 choosing.close()
                 await self._answer_unmatched(step, comparison)
                 return
             with comparison.answering(found.recording):
                 await self._answer_matched(step, comparison, found, choosing.close)
+
+    async def _match(self, step: OpenStep, comparison: Comparison, sent: StoredRequest) -> Match | None:
+        """With kills, a model call may take the recording in its place, and a diverged run may start over."""
+        history = step.driver.history
+        if isinstance(comparison, Kill) and isinstance(step.performer, ModelPerformer):
+            await (loop := LoopCall(step)).begin()
+            if history.find(step.identity) is None:
+                loop.take_place()
+            if history.resumes and history.find(step.identity) is None:
+                await loop.prepare(step.performer.request, None)  # a call without a place may need a review
+            comparison.is_spliced |= bool(loop.place)
+        found = comparison.match(history, step.call, step.request.path, sent)
+        if isinstance(comparison, Kill) and comparison.divergence is not None:
+            if await self._start_over(step.run, comparison):
+                raise fenced()
+            comparison.hold()
+        return found
 
     async def _answer_matched(
         self, step: OpenStep, comparison: Comparison, found: Match, on_taken: Callable[[], None]
@@ -169,7 +208,8 @@ class OfflineRecorder(Recorder):
         if (report := Report.parse(call.fresh.drawn)) is not None:
             await self._values(step.journal).record_call(report, call)
         if is_killed:  # a re-run gets only the values that a step has followed
-            step.journal.append({"phase": CallPhase.REPLAYED, "call": 0, "run": run.number, "label": call.label})
+            marker = {"phase": CallPhase.REPLAYED, "call": 0, "run": run.number, "label": call.label}
+            step.journal.append(marker | {"open": found.recording.call})
             raise ConnectionResetError("the agent has been killed")
 
     async def _answer_unmatched(self, step: OpenStep, comparison: Comparison) -> None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Protocol
 
 from bridge.calls.stored.ledger import FORMAT_ENTRY, RESUME_FORMAT
+from bridge.forks.killed_runs import KilledJournal, Parsed
 from bridge.journal import CONTENT_BEGINS, TERMINAL, Draft, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.resume import bookkeeping
@@ -79,15 +80,25 @@ class Resumes:
         """Returns a task's loops and its work."""
         loops = TaskLoops(decompress)
         work = TaskWork(self._env.config.record.rules().repeatable, self._env.agent_side.home or home())
+        entries = self._as_if_sent(task) if self._env.config.has_kills else self._entries(task)
+        async for position, kind, body in entries:
+            if kind in TERMINAL:
+                self._ended[task] = loops
+            loops.apply(position, kind, body)
+            work.apply(position, kind, body)
+        return loops, work
+
+    async def _entries(self, task: str) -> AsyncIterator[Parsed]:
         async for entry in entries_of(self._store, task):
             if entry.kind in TERMINAL:
-                self._ended[task] = loops
+                yield entry.seq, entry.kind, {}
             elif entry.kind in _READ and entry.body and not entry.body.startswith(CONTENT_BEGINS):
                 body = parse_stored(entry.body)
-                body = self._opened(body) if entry.kind is Kind.CALL else body
-                loops.apply(entry.seq, entry.kind, body)
-                work.apply(entry.seq, entry.kind, body)
-        return loops, work
+                yield entry.seq, entry.kind, self._opened(body) if entry.kind is Kind.CALL else body
+
+    async def _as_if_sent(self, task: str) -> AsyncIterator[Parsed]:
+        for entry in KilledJournal([entry async for entry in self._entries(task)]).as_if_sent():
+            yield entry
 
     async def loops(self, task: str) -> TaskLoops:
         """Returns a task's loops. An erased task has none."""
@@ -120,7 +131,7 @@ class Resumes:
         if handoff.calls is None or not handoff.calls.has_calls:
             return True
         entries: list[Json] = []
-        if not (handoff.fork or handoff.cut):
+        if not (self._env.compares_prompts(handoff) or handoff.cut):
             await journal.written()
             entries = await self._plan(journal)
         for body in entries and [FORMAT_ENTRY | {"format": RESUME_FORMAT}, *entries]:
@@ -135,6 +146,8 @@ class Resumes:
         plan = work.plan(loops, places, self.own_writes, is_checked=handoff.coverage.is_checked)
         if plan is None:
             return []
+        if self._env.config.has_kills:
+            plan = KilledJournal([entry async for entry in self._entries(journal.task_id)]).extended(plan)
         if plan.files and (missing := await self._env.agent_side.ask_or([], absent, plan.files)):
             plan = plan._replace(review=review_of((("wrote", path) for path in missing), "missing"))
         if plan.review is None:
@@ -175,7 +188,7 @@ class RunResume:
     async def requests(self) -> RunRequests | None:
         """Returns the run's requests, or None if it has no recordings to place and no history to mend."""
         run, member = self._run, self._run.conversation.splices()
-        is_compared = self._env.config.offline or (run.journal is not None and bool(run.journal.handoff.fork))
+        is_compared = self._env.compares_prompts(run.journal.handoff if run.journal is not None else None)
         if is_compared or not (member or run.number != 1):
             return None
         async with self._loading:
@@ -292,7 +305,7 @@ class RunResume:
         if run.journal is None or run.number < 2 or run.halting or config.record.on_divergence != "review":
             return False
         handoff = run.journal.handoff
-        return not (handoff.fork or handoff.cut or config.offline) and self._env.attempts_left(handoff) > 1
+        return not (self._env.compares_prompts(handoff) or handoff.cut) and self._env.attempts_left(handoff) > 1
 
     async def _stop(self, **members: object) -> None:
         run = self._run

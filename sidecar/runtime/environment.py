@@ -49,6 +49,10 @@ class Environment:
         is_whole = handoff.calls is None or not handoff.calls.is_copying  # a kill may have cut a fork short
         return beginning_known(handoff.dispatched) and is_whole and not self.config.observes
 
+    def compares_prompts(self, handoff: Handoff | None) -> bool:
+        """Returns whether model calls match only by their content, as in forks and in tests without kills."""
+        return (self.config.offline or bool(handoff and handoff.fork)) and not self.config.has_kills
+
     def attempts_left(self, handoff: Handoff, crashes: int = 0) -> int:
         """Returns how many more runs a task may lose. A keeper's larger default is for kills amid progress."""
         limit = self.config.takeover.attempts_max

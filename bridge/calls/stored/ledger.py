@@ -323,7 +323,7 @@ class CallLedger:
             self.coding_agents.add(body.get("program", ""))
             self.unsettled.pop(step if "withdraws" in body else "", None)
         elif "copied" in body:  # an effect of unknown outcome stops a fork only when it makes that call
-            self.has_calls = True
+            self.has_calls, self.has_loop = True, self.has_loop or "has_tools" in body
             self.affected.update([body["target"]] if body.get("effect") in ("once", "idempotent") else ())
         elif phase in (CallPhase.INTENT, CallPhase.HELD):
             self._begin(step, body)

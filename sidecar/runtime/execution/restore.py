@@ -233,7 +233,7 @@ class ConversationRestorer:
         if asker is None and relay.run.shown.last_answer is not None and (uses or own.calls.resumed):
             is_plain, stores_all = await self.splices.asks_by_answering(own.task_id, is_waiting=False)
             if is_plain:  # the agent holds no question, so the answer is just its next message
-                self._begins_at_answer = (
+                self._begins_at_answer = not handoff.fork and (  # a test's journal has the later answers too
                     stores_all or doubt is not None or bool(own.calls.books and own.calls.resumed)
                 )
                 return False

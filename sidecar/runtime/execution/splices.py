@@ -34,6 +34,7 @@ class ConversationSplices:
         self._config, self._clock, self._agent = env.config, env.clock, agent
         self._runs, self._lookup, self._journal, self._caller = runs, lookup, journal, caller
         self._resumes = runs.resumes if env.config.recording else None
+        self._is_compared = env.compares_prompts(journal.handoff)
 
     async def plan(self, relay: Relay) -> bool:
         """Plans a re-run, and warns of what it repeats. Returns False if the journal asks for a review first.
@@ -54,7 +55,7 @@ class ConversationSplices:
 
     async def asks_by_answering(self, task: str, *, is_waiting: bool) -> tuple[bool, bool]:
         """See ``ResumePlanner.asks_by_answering``."""
-        if self._resumes is None or self._journal.handoff.fork:
+        if self._resumes is None or self._is_compared:
             return False, False
         return await self._resumes.asks_by_answering(task, is_waiting=is_waiting)
 
@@ -115,7 +116,7 @@ class ConversationSplices:
             is_new_loss: the agent's process has had no turn of the conversation.
         """
         handoff, resumes = self._journal.handoff, self._resumes
-        if resumes is None or handoff.fork or not self._config.stores_requests:
+        if resumes is None or self._is_compared or not self._config.stores_requests:
             return
         member = relay.splices
         try:

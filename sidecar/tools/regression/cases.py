@@ -154,9 +154,12 @@ def _cases(file: str, journals: Mapping[str, Sequence[Entry]]) -> list[Case]:
             raise ConfigError(f"{file}: task {task} has no client's message to send again")
         if handoff.state not in _ENDED:
             raise ConfigError(f"{file}: task {task} had not ended (state: {handoff.state})", "export it again")
+        if (original := Original(entries)).has_skipped:
+            text = (
+                f"{file}: task {task} cannot be a test: it has resumed after a kill, and skipped finished rounds"
+            )
+            raise ConfigError(text, "record a conversation without a kill")
         facts = handoff.dispatched.get(FOR_TEST, {})
         is_background, lists, card = bool(facts.get("background")), facts.get("lists", {}), facts.get("card", "")
-        cases.append(
-            Case(entries, handoff, Original(entries), is_background=is_background, lists=lists, card=card)
-        )
+        cases.append(Case(entries, handoff, original, is_background=is_background, lists=lists, card=card))
     return sorted(cases, key=lambda each: each.entries[0].at)

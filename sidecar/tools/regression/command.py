@@ -30,7 +30,8 @@ from bridge.forks.changes import BINARY, Change, Changes, Place
 from bridge.forks.comparison import Tolerance, result_of
 from bridge.forks.copies import Copy
 from bridge.forks.regression import Comparison, Expected
-from bridge.journal import REDACTION, Entry
+from bridge.journal import REDACTION, Draft, Entry, Kind
+from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from sidecar.config import Config, load, validate_for_run
@@ -153,7 +154,12 @@ class Trial:
         link = {"began": int(time.time() * 1000), "test": True}  # it follows the file's earlier tasks
         sealed = StoredHeaders(sidecar.credentials, case.handoff).sealed()
         sealed = sealed if sidecar.credentials.stored_headers({HEADERS: sealed} if sealed else {}) else ""
-        task = await sidecar.forks.begin(case.entries[0], case.handoff, [copy], link, sealed, context=context)
+        books = case.handoff.calls.books if case.handoff.calls and self.IS_STRICT else set()
+        places = books | {place.replace(real, new) for place in books for new, real in self.renamed.items()}
+        more = [Draft(Kind.CALL, write({"phase": CallPhase.BOOKS, "call": 0, "places": sorted(places)}))]
+        task = await sidecar.forks.begin(
+            case.entries[0], case.handoff, [copy], link, sealed, context=context, more=more if places else ()
+        )
         outcomes = {each["call"]: each for each in original.calls.values() if each["phase"] == CallPhase.FAILED}
         expected = {
             copy.positions[call]: Expected(step_of(call), original.calls[call], original.requests.get(call))

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
 from operator import eq
 from pathlib import Path
 
@@ -40,6 +40,7 @@ from bridge.forks.kills import (
     faults_of,
     faults_of_origins,
     first_other_request,
+    repeated_by,
     sample,
 )
 from bridge.forks.regression import OWN_JOB, REVIEWED_JOB, Comparison
@@ -47,14 +48,17 @@ from bridge.journal import Entry
 from bridge.jsontext import Json, write
 from bridge.lifecycle.handoff import Handoff
 from bridge.protection import NOT_OBSERVED, Protection, remedy, repeated_uses
+from bridge.resume.bookkeeping import covers_file
 from bridge.step_kinds import StepKind, database_of
 from sidecar.config import Config
+from sidecar.config.loading import LAUNCHED_ATTEMPTS_MAX
 from sidecar.errors import ConfigError
 from sidecar.hook.commands.processes import are_alive
 from sidecar.launch.link import LaunchedLink
 from sidecar.main import Sidecar
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.proxy.offline import OfflineRecorder
+from sidecar.runtime.journals.journal import entries_of
 from sidecar.system.processes import Process, ProcessError
 from sidecar.system.sockets import Ends, with_connection, with_listener
 from sidecar.tools.regression import command
@@ -67,9 +71,10 @@ from sidecar.util.host import home
 BAR_WIDTH = 24
 _AT_START = Point(0, Moment.BETWEEN_TURNS, 0)
 """A restart before any task, which costs nothing."""
-_HEADINGS = ("killed during", "paid again", "effects repeated", "reviews", "result")
+_HEADINGS = ("killed during", "recovery", "paid again", "effects repeated", "reviews", "result")
 _UNOBSERVED = "The task was not observed by the hook, so this is no proof: it may have used other servers."
 _ONE_TURN = "Not tried: a kill between turns. For that, test a later task of a conversation."
+_IN_TOOL = "Not tried: a kill inside a tool that has just used {}. It needs a review."
 _IN_COMMAND = (
     "Not tried: a kill of only the command that calls a model, because the test replays that command whole."
 )
@@ -109,7 +114,10 @@ class KillTrial(Trial):
         points: the kill points that are possible, as far as a run without a kill shows them.
         asked: for each task, see ``Kill``.
         forgotten: why the sidecar has not restored a conversation, or "".
-        uses: what the agent has used that is not recorded: until the kill, or in all without one.
+        uses: the unrecorded uses that the kill repeats; without one, those that a kill at the task's end would.
+        skipped: the other unrecorded uses, apart from bookkeeping.
+        books: the places of the bookkeeping that a resume writes again.
+        is_spliced: see ``Kill``.
         results: by task, its result if that is not the recorded one.
         usual: the ``results`` of the runs without a kill. Empty in such a run.
         lost_turns: see ``Kill``.
@@ -124,6 +132,9 @@ class KillTrial(Trial):
     asked: list[dict[str, Asked]] = field(default_factory=list)
     forgotten: str = ""
     uses: list[Use] = field(default_factory=list)
+    skipped: list[Use] = field(default_factory=list)
+    books: set[str] = field(default_factory=set)
+    is_spliced: bool = False
     results: dict[str, Json] = field(default_factory=dict)
     usual: Sequence[dict[str, Json]] = ()
     lost_turns: str = ""
@@ -135,13 +146,14 @@ class KillTrial(Trial):
 
     RESULTS = (
         *Trial.RESULTS, "cost", "points", "asked", "forgotten", "uses", "results", "lost_turns", "lacks_values",
-        "is_shared",
+        "is_shared", "skipped", "books", "is_spliced",
     )  # fmt: skip
     IS_STRICT = True
 
     def configured(self, config: Config) -> Config:
         """Lets the sidecar run a task again."""
-        return replace(config, takeover=replace(config.takeover, attempts_max=3), has_kills=True)
+        takeover = replace(config.takeover, attempts_max=LAUNCHED_ATTEMPTS_MAX)
+        return replace(config, takeover=takeover, has_kills=True)
 
     async def _run(self, case: Case, sidecar: Sidecar, recorder: OfflineRecorder) -> list[str]:
         link = sidecar.link
@@ -152,14 +164,29 @@ class KillTrial(Trial):
             await self._find_agent(case, sidecar)
             await _restart(link)
         try:
-            return await super()._run(case, sidecar, recorder)
+            difference = await super()._run(case, sidecar, recorder)
+            if self.point is None and recorder.comparison is not None:
+                await self._plan_at_end(sidecar, recorder.comparison.task)
+            return difference
         finally:  # also after a timeout
             self.is_shared |= bool(sidecar.agent.process.history.name)
             is_child, last = self.point and self.point.moment is Moment.CHILD, recorder.comparison
             self.lost_turns = self.lost_turns or (last.lost_turns if isinstance(last, Kill) else "")
+            self.is_spliced |= isinstance(last, Kill) and last.is_spliced
             if is_child and isinstance(last, Kill) and last.killed_run and not last.has_rerun:
                 cause = "the task does not run again if only the child process that calls the model is killed"
                 self.cost.faults.append(Fault(cause, _CHILD))
+
+    async def _plan_at_end(self, sidecar: Sidecar, task: str) -> None:
+        """Notes the uses that a kill after a task's last step would repeat, or put to an operator."""
+        fork = Handoff.fold(task, [entry async for entry in entries_of(sidecar.store, task)])
+        loops, work = await sidecar.steps.resumes.read(task)
+        places = await sidecar.steps.resumes.places(loops, work)
+        plan = work.plan(loops, places, (), is_checked=fork.coverage.is_checked)
+        uses = uses_of(fork, sidecar.config.record.rules().repeatable)
+        repeated = repeated_by(plan.entry(0) if plan else None, uses)
+        self.uses += repeated
+        self.skipped += [use for use in uses if use not in repeated and not covers_file(places, use[1])]
 
     async def _begin(self, case: Case, sidecar: Sidecar) -> Comparison:
         started = Json()
@@ -210,14 +237,18 @@ class KillTrial(Trial):
         assert isinstance(comparison, Kill)
         is_same_run = fork.attempts == comparison.killed_run
         if self.point is None:
-            self.uses += uses_of(fork, comparison.repeatable)
             made = (at for at, each in enumerate(self._steps) if each in comparison.made)
             self.points += (Point(len(self.asked) - 1, Moment.STEP, at) for at in made)
+        if resumed := fork.calls and fork.calls.resumed:
+            self.cost.is_resumed, self.uses = True, repeated_by(resumed, self.uses)
+            self.books.update(resumed.get("places", ()))
+            comparison.forget({*resumed.get("dropped", ()), *resumed.get("waived", ())})
         if notice := (fork.bound or {}).get("forgotten"):
             self.forgotten = re.sub(r"^task [\w-]+", "an earlier task", notice.get("obstacle") or notice["reason"])
         if comparison.difference:
             return comparison.difference
         if fork.review is not None:
+            self.uses = [] if "cause" in fork.review else self.uses  # the plan has asked before any repeat
             self.cost.note_review(Fault(fork.review.get("detail") or fork.review["reason"], _avoidance(fork)))
         elif skipped := comparison.forget_skipped(has_checkpoint=bool(fork.cut) or is_same_run):
             cause = f"the re-run ends without {skipped.step} ({skipped.intent['label']}), which had happened"
@@ -350,7 +381,8 @@ class _KillTest:
     def run(self, source: str, count: int, seed: int) -> int:
         """Runs the trials, prints their outcome, and returns the exit code."""
         screen, cases, repeatable = self.screen, self.cases, self.config.record.rules().repeatable
-        uses = dict.fromkeys(use for each in cases for use in uses_of(each.handoff, repeatable))
+        without_loop = (case for case in cases if not (case.handoff.calls and case.handoff.calls.has_loop))
+        uses = dict.fromkeys(use for each in without_loop for use in uses_of(each.handoff, repeatable))
         faults = faults_of(uses, self._language)
         if unknown := faults_of_origins(body for each in cases for body in each.original.calls.values()):
             return self._conclude([*faults, *unknown], "no kill was tried, because a real one needs a review")
@@ -427,6 +459,7 @@ class _KillTest:
             raise KeyboardInterrupt
         for copied, real in trial.renamed.items():
             trial.uses = [(verb, name.replace(copied, real)) for verb, name in trial.uses]
+            trial.books = {place.replace(copied, real) for place in trial.books}
         return trial, log
 
     def _run_again_unkilled(self) -> None:
@@ -443,7 +476,8 @@ class _KillTest:
         cost, difference = trial.cost, _first_difference(trial)
         left = [] if difference or cost.reviews or not cost.step else self._compare(trial)
         if not (difference or cost.faults):
-            difference = [*filter(None, map(first_other_request, trial.asked, control.asked))][:1]
+            first_other = partial(first_other_request, is_spliced=trial.is_spliced)
+            difference = [*filter(None, map(first_other, trial.asked, control.asked))][:1]
         lines = "\n".join(difference[: command.LOG_LINES])
         is_explained = cost.faults or trial.forgotten or trial.uses
         is_doubtful = not cost.step or (difference and not is_explained)
@@ -456,7 +490,7 @@ class _KillTest:
         if difference and not cost.reviews:
             cost.is_same = False
             cost.faults.append(Fault(f"after a kill, {lines}", KEEP_TURNS if trial.forgotten else _UNLIKE))
-        cost.repeated = max(len(trial.uses), len(left))  # both may have found the same file
+        cost.repeated = max(cost.repeated, len(trial.uses), len(left))  # both may have found the same file
         cost.faults = [*faults_of(trial.uses, self._language), *left, *cost.faults]
         if trial.forgotten and not cost.faults:
             cause = "after a kill, the client is told that the conversation is forgotten"
@@ -468,7 +502,7 @@ class _KillTest:
         declared, faults = self.config.record.rules(), []
         tasks = (each.handoff for each in self.cases if valid_marks(each.entries))
         stores = {database_of(use[2]) for each in tasks for use in each.coverage.exemptions if use[0] == "store"}
-        rules = Rules(declared.masks, declared.repeatable, temporary_directories(), stores)
+        rules = Rules(declared.masks, declared.repeatable, temporary_directories(), stores, trial.books)
         if not all(each.excuse for each in rules.differences(trial.changes, [self.unkilled[0].changes])):
             self._run_again_unkilled()
         for place, lines, excuse in rules.differences(trial.changes, [each.changes for each in self.unkilled]):
@@ -494,6 +528,8 @@ class _KillTest:
             "If the sidecar dies too (not tried, and not counted), the step in flight is paid again at "
             f"{counted(paid, 'step')}, and may need a review at {counted(reviews, 'step')}."
         )
+        if control.skipped:
+            yield _IN_TOOL.format(", ".join(dict.fromkeys(name for _, name in control.skipped)))
         if not any(each.moment is Moment.BETWEEN_TURNS for each in control.points):
             yield _ONE_TURN
         if any(each.get("parent") and each.get("api") in MODELS for each in calls):
@@ -578,7 +614,7 @@ def _print_costs(screen: CommandOutput, costs: Sequence[Cost], notes: Sequence[s
     rows: list[tuple[Sequence[str], str]] = [(_HEADINGS, "")]
     for each in costs:
         result = {True: "same", False: "differs", None: "waits for a review"}[each.is_same]
-        cells = (visible(each.step), str(each.paid), str(each.repeated), str(each.reviews), result)
+        cells = (visible(each.step), each.recovery, str(each.paid), str(each.repeated), str(each.reviews), result)
         rows.append((cells, RED if each.faults else ""))
     screen.table(rows)
     for line in ("", *notes):

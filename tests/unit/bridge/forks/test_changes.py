@@ -76,3 +76,10 @@ def test_the_rows_of_a_session_store_do_not_count():
     killed = {Place(each, "events"): Change("", Counter(["rewound"]), Counter()) for each in ("/own", "/sessions")}
     found = Rules(sessions={"/sessions"}).differences(killed, [{}])
     assert [bool(each.excuse) for each in found] == [False, True]
+
+
+def test_the_bookkeeping_of_a_resume_does_not_count():
+    places = Place("/app.db", "jobs"), Place("/app.db", "orders"), Place("/history.jsonl")
+    killed = {place: Change("", Counter(["again"]), Counter()) for place in places}
+    found = Rules(books={"sql:/app.db#jobs", "/history.jsonl"}).differences(killed, [{}])
+    assert [bool(difference.excuse) for difference in found] == [True, False, True]

@@ -313,3 +313,16 @@ def test_a_retry_may_undo_its_originals_writes_to_a_session_and_a_fork_may_not()
     assert task.fork().bodies()[-1] == mark | {"run": 0, "forked": True}
     assert json.loads(RetryCopy(task.original).drafts(FIRST, IDS, {})[-1].body) == mark | {"run": 0}
     assert task.fork(calls_only=True).bodies()[-1]["format"] == STORES_FORMAT
+
+
+def test_a_fork_of_a_resumed_task_gets_the_effects_of_skipped_rounds_but_no_answer_that_presumes_them():
+    task = Task()
+    asked, paid = task.made(call("/chat/completions")), task.made(call())
+    task.add(phase="resume", run=2, skipped=[asked], dropped=[asked, paid])
+    task.made(call("/chat/completions", n=2), run=2, spliced=True)
+    original = task.original
+    assert (original.has_skipped, [*Copy(original).kept], paid in original.own_effects()) == (
+        True,
+        [asked, paid],
+        True,
+    )

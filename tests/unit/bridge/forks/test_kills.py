@@ -19,6 +19,7 @@ from bridge.forks.kills import (
     faults_of,
     faults_of_origins,
     first_other_request,
+    repeated_by,
     sample,
 )
 from bridge.forks.regression import Comparison, Expected
@@ -59,7 +60,9 @@ class Task:
 
     def match(self, history, call, path, sent):
         """Adopts the recording as the recorder does."""
-        if (found := self.kill.match(history, call, path, sent)) and found.adopted is not None:
+        found = self.kill.match(history, call, path, sent)
+        self.kill.hold()
+        if found and found.adopted is not None:
             at = found.recording.call
             intent = History(-1).intent("t", at, rules_of(call).describe(call), "", None)
             self.entries = [(position, intent if position == at else body) for position, body in self.entries]
@@ -258,3 +261,52 @@ def test_a_drifting_prompt_gets_a_recording_of_its_own_model():
     task = Task("/chat/completions", "/chat/completions")
     task.kill.expected[10].intent["outline"]["body"]["model"] = "another"
     assert task.run(1, "drifted", "/chat/completions")[0].recording.call == 20
+
+
+def test_a_run_that_starts_over_after_a_divergence_owes_its_effects_again_and_costs_no_review():
+    (task := Task("/pay")).run(1, 7, "/pay")
+    history = History(2)
+    for position, body in task.entries:
+        history.apply(position, Kind.CALL, body)
+    task.kill.match(history, *call_of("/pay", 8))
+    assert (bool(task.kill.divergence), task.kill.unused_effects) == (True, [])
+    task.kill.start_over()
+    task.kill.hold()
+    assert (task.kill.unused_effects, task.kill.cost.recovery) == ([10], "replay")
+
+
+def test_a_step_that_a_resume_has_dropped_is_not_expected():
+    (task := Task("/pay", "/last")).run(1, 1, "/pay", "/last")
+    task.run(2, 1, "/last", change=lambda history: history.dropped.add(10))
+    assert task.kill.forget_skipped(has_checkpoint=False) is None
+
+
+def test_an_effect_of_a_skipped_round_that_the_agent_makes_anyway_is_repeated():
+    def skip(history):
+        history.apply(99, Kind.CALL, {"phase": "resume", "call": 0, "dropped": [10]})
+
+    (task := Task("/pay", "/last")).run(1, 1, "/pay", "/last")
+    assert (task.run(2, 1, "/pay", change=skip), task.kill.cost.repeated) == ([None], 1)
+
+
+def test_after_a_splice_only_the_effects_are_compared_with_a_run_without_a_kill():
+    def asked(path, value):
+        (task := Task(path)).run(1, value, path)
+        return task.kill.asked
+
+    paths = "/chat/completions", "/pay"
+    found = [first_other_request(asked(path, "other"), asked(path, "exported"), is_spliced=True) for path in paths]
+    assert [*map(bool, found)] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("plan", "names"),
+    [
+        (None, ["db:1", "/history"]),
+        ({"skipped": [3]}, []),
+        ({"repeats": True, "places": ["/history"]}, ["db:1"]),
+        ({"review": {"places": ["db:1"]}}, ["db:1"]),
+    ],
+)
+def test_a_resume_repeats_neither_bookkeeping_nor_the_work_of_skipped_rounds(plan, names):
+    assert [name for _, name in repeated_by(plan, [("used", "db:1"), ("wrote", "/history")])] == names
