@@ -177,6 +177,7 @@ def mended(request: Transcript, loop: Loop, skipped: Collection[int], *, is_curr
         return request
     items = _without_debris(request.items, loop, is_current=is_current)
     if (last := _last_answer(items, loop)) is not None:
+        items = _without_second_answer(items, last)
         if skipped and is_same_agent(loop.checkpoint, request):
             items, last = _with_skipped_rounds(items, last, loop, skipped)
         if not is_current and has_signed_reasoning(items) and not _has_prefix(request, items[:last], loop):
@@ -223,6 +224,13 @@ def _last_answer(items: Sequence[Item], loop: Loop) -> int | None:
     proved = [at for at, item in enumerate(items) if any(call.id in names for call in item.calls)]
     begun = proved[-1:] or [at for at, item in enumerate(items) if item.quotes(loop.message)][:1]
     return next((at for start in begun for at in range(start + 1, len(items)) if reply.is_in(items[at])), None)
+
+
+def _without_second_answer(items: list[Item], last: int) -> list[Item]:
+    """A runner that start-up code has begun gets the final answer too, and stores it."""
+    start = last - len([*takewhile(lambda item: item.role == ASSISTANT, reversed(items[:last]))])
+    answer, end = _values(items[start : last + 1]), 2 * (last + 1) - start
+    return [*items[: last + 1], *items[end:]] if _values(items[last + 1 : end]) == answer else items
 
 
 def _with_skipped_rounds(

@@ -277,7 +277,9 @@ class RunResume:
         if not may_retry or (requests := await self.requests()) is None:
             return False
         run, due = self._run, requests.places.unopened(self.turn(requests))
-        if not any(loop.uses_tools and (run.conversation.has_failed or not loop.final_text) for loop in due):
+        # In a replay, a framework may have stored a loop's end, and give that without asking its model.
+        is_suspect = run.conversation.has_failed or self._history.resumes
+        if not any(loop.uses_tools and (is_suspect or not loop.final_text) for loop in due):
             return False
         loops, work = await self._resumes.read(run.task)
         if work.turned_away >= TURNED_AWAY_MAX or work.has_new_uses(await self._resumes.places(loops, work)):

@@ -287,6 +287,10 @@ def test_a_later_turn_has_the_history_of_an_unbroken_run(debris):
     assert after_resume(*debris, TEA, *rounds(A, C), DONE) == UNBROKEN
 
 
+def test_the_final_answer_that_a_second_runner_has_stored_appears_once():
+    assert after_resume(TEA, *rounds(A, C), DONE, DONE) == UNBROKEN
+
+
 def test_rounds_that_the_application_has_gone_on_from_appear_once():
     assert after_resume(TEA, *rounds(A, A, C), DONE) == UNBROKEN
 
