@@ -48,6 +48,7 @@ class Plan(NamedTuple):
         files: the files that the skipped rounds have left, and which the agent's host must have.
         repeats: something unrecorded that is no bookkeeping happens again, such as a write before the first call.
         renames: the message gets a new id, since the agent may take it for a duplicate.
+        from_answer: this run and all later ones are sent only the client's last answer.
         review: the body of the ``review`` entry that must come first, or None.
     """
 
@@ -60,6 +61,7 @@ class Plan(NamedTuple):
     files: Sequence[str] = ()
     repeats: bool = False
     renames: bool = False
+    from_answer: bool = False
     review: Json | None = None
 
     def entry(self, run: int) -> Json:
@@ -128,6 +130,7 @@ class TaskWork:
         places: the bookkeeping that the journal names.
         written: the unrecorded files.
         resumes: an earlier run has resumed or diverged, so no later one replays.
+        from_answer: see ``Plan``.
         restarts, turned_away: how often a run has diverged, and how often the agent has not taken it up.
     """
 
@@ -136,6 +139,7 @@ class TaskWork:
     places: set[str] = field(default_factory=set)
     written: dict[str, None] = field(default_factory=dict)
     resumes: bool = False
+    from_answer: bool = False
     restarts: int = 0
     turned_away: int = 0
     _events: list[tuple[int, int]] = field(default_factory=list)  # each model call of a run; call 0 ends a turn
@@ -150,11 +154,13 @@ class TaskWork:
     _has_background: bool = False
     _asked_at: int = 0  # the position of the last entry that asks for a review
     _allowed_before: int = 0
+    _suspended_at: int = 0
 
     def apply(self, position: int, kind: Kind, body: Mapping[str, Any]) -> None:
         """Applies the next entry, with its ``sealed`` members opened."""
         if kind is Kind.SUSPENDED or (kind is Kind.BOUND and (body.get("fresh") or "replayed" in body)):
             self._events.append((position, 0))
+            self._suspended_at = position if kind is Kind.SUSPENDED else self._suspended_at
         elif kind is Kind.RESOLVED:
             self._allowed_before = self._asked_at
             for effect in body.get("effects") or ():
@@ -209,6 +215,7 @@ class TaskWork:
         elif phase == CallPhase.RESUME:
             self.resumes, self.restarts = True, self.restarts + ("blamed" in body)
             self.turned_away += "turned_away" in body
+            self.from_answer |= "from_answer" in body
             self.places.update(body.get("places", ()))
             self._blamed.update(body.get("blamed", ()), body.get("skipped", ()))
 
@@ -266,7 +273,7 @@ class TaskWork:
         has_loop = any(loop.uses_tools for loop in task.loops)
         is_unsettled = any(not self._steps[call].is_settled or self._steps[call].origin for call in books)
         is_changed = self._has_background or is_unsettled or self.is_touched(places, own_writes)
-        if not (self.resumes or is_changed or (has_loop and (self._uses or strays))):
+        if not (self.resumes or self.from_answer or is_changed or (has_loop and (self._uses or strays))):
             return None
         uses = [(at, use) for at, use in self._uses if not self._is_books(use, places)]
         has_driver = any(name.startswith(_DRIVER) for _, (_, name) in uses)
@@ -288,9 +295,14 @@ class TaskWork:
         withheld, shifted = self._withheld(rounds, skipped, dropped, books)
         files = [] if self._allowed_before else self._files(skipped, uses, dropped.difference(books))
         repeats = has_driver or any(not _around(at, skipped) for at, _ in uses)
+        if self.from_answer:
+            # The hook counts draws from a run's start, so it would give an old effect's id to a new one.
+            earlier = [at for at in (*self._steps, *self._reads) if at < self._suspended_at]
+            dropped |= self._steps.keys() & earlier
+            withheld, shifted = sorted({*withheld, *self._draws, *earlier}), []
         return Plan(
             sorted(dirty), sorted(dropped - {*sides}), sides, withheld, shifted, sorted(places), files,
-            repeats=repeats, renames=bool(self.turned_away),
+            repeats=repeats, renames=bool(self.turned_away), from_answer=self.from_answer,
         )  # fmt: skip
 
     def _is_books(self, use: Use, places: Collection[str]) -> bool:

@@ -125,7 +125,7 @@ class Resumes:
             places |= (await self.books.search(paths, marks, 0.0))[0]
         return places
 
-    async def plan(self, journal: OwnedJournal) -> bool:
+    async def plan(self, journal: OwnedJournal, *, from_answer: bool = False) -> bool:
         """See ``ResumePlanner.plan``."""
         handoff = journal.handoff
         if handoff.calls is None or not handoff.calls.has_calls:
@@ -133,16 +133,17 @@ class Resumes:
         entries: list[Json] = []
         if not (self._env.compares_prompts(handoff) or handoff.cut):
             await journal.written()
-            entries = await self._plan(journal)
+            entries = await self._plan(journal, from_answer=from_answer)
         for body in entries and [FORMAT_ENTRY | {"format": RESUME_FORMAT}, *entries]:
             journal.write([Draft(Kind.CALL, write(body))])
         if handoff.calls.unattributed and handoff.calls.review() is None:
             journal.write([Draft(Kind.CALL, write(resume_entry(handoff.attempts, review={})))])
         return handoff.calls.review() is None
 
-    async def _plan(self, journal: OwnedJournal) -> list[Json]:
+    async def _plan(self, journal: OwnedJournal, *, from_answer: bool) -> list[Json]:
         handoff, (loops, work) = journal.handoff, await self.read(journal.task_id)
         places = await self.places(loops, work)
+        work.from_answer |= from_answer
         plan = work.plan(loops, places, self.own_writes, is_checked=handoff.coverage.is_checked)
         if plan is None:
             return []

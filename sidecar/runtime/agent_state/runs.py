@@ -145,8 +145,11 @@ async def _may_always_end(run: Run, *, is_question: bool) -> bool:  # noqa: ARG0
 class ResumePlanner(Protocol):
     """Reads the tool loops of tasks; see ``bridge.resume``. Its methods raise the store's errors."""
 
-    async def plan(self, journal: OwnedJournal) -> bool:
-        """Journals whether a re-run resumes. Returns False if the journal then asks for a review."""
+    async def plan(self, journal: OwnedJournal, *, from_answer: bool = False) -> bool:
+        """Journals whether a re-run resumes. Returns False if the journal then asks for a review.
+
+        With ``from_answer``, the run is sent only the client's last answer.
+        """
         ...
 
     async def has_loops(self, task: str) -> bool:

@@ -214,9 +214,9 @@ class ConversationRestorer:
         """
         handoff, calls, process = self._journal.handoff, self._journal.handoff.calls, self._agent.process
         self.watched_files, self._decision, self._own_obstacle = (), "", ""
-        self._begins_at_answer = False
+        self._begins_at_answer = calls is not None and "from_answer" in (calls.resumed or ())
         has_uses = calls is not None and bool(calls.unrecorded or calls.outside or calls.has_written)
-        begins_at_answer = self._mode == TRANSCRIPT and self._last_answer(relay) is not None
+        begins_at_answer = self._begins_at_answer or (self._mode == TRANSCRIPT and bool(self._last_answer(relay)))
         if self._agent.link.durable or begins_at_answer or not (has_uses or relay.run.shown.questions):
             return False
         await self._journal.written()
@@ -236,7 +236,7 @@ class ConversationRestorer:
                 self._begins_at_answer = not handoff.fork and (  # a test's journal has the later answers too
                     stores_all or doubt is not None or bool(own.calls.books and own.calls.resumed)
                 )
-                return False
+                return self._begins_at_answer and not await self.splices.plan_from_answer()
         if doubt:
             self._journal.write([Draft(Kind.CALL, write(doubt))])
         self.watched_files = [name for verb, name in uses if verb == repeats.APPENDED]

@@ -53,6 +53,10 @@ class ConversationSplices:
             relay.note_repeats(self._config)
         return True
 
+    async def plan_from_answer(self) -> bool:
+        """Like ``plan``, once it is known that the run is sent only the client's last answer."""
+        return self._resumes is None or await self._resumes.plan(self._journal, from_answer=True)
+
     async def asks_by_answering(self, task: str, *, is_waiting: bool) -> tuple[bool, bool]:
         """See ``ResumePlanner.asks_by_answering``."""
         if self._resumes is None or self._is_compared:

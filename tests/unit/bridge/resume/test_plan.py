@@ -251,3 +251,15 @@ def test_locks_and_temporary_copies_go_with_a_file():
     assert [bookkeeping.covers_file(["/d/log.json"], name) for name in names] == [True] * 4 + [False] * 3
     names = ["/.app/s/index.json", "/.app/s/work/ledger", "/.app/ledger"]
     assert bookkeeping.indexes(["/.app/s/log.json", "/d/log.json"], [*names, "/d/ledger"]) == {names[0]}
+
+
+def test_a_run_that_begins_at_an_answer_takes_nothing_of_the_earlier_turns_and_draws_anew():
+    journal = Journal()
+    credit, read = journal.step(), journal.note("reads")
+    [first] = journal.loop(said("Anything else?"))
+    journal.answer_question("jam")
+    drawn, again = journal.note("values", drawn={"a-1": 1}), journal.step()
+    journal.note("resume", from_answer=True)
+    plan = journal.plan()
+    assert (plan.from_answer, plan.dropped) == (True, [credit, first])
+    assert plan.withheld == [credit, read, first, drawn, again]
