@@ -180,7 +180,8 @@ def brief_work(text, behaviour):
     if file := behaviour.get("probes"):
         probe(file)
     for file in behaviour.get("databases", ()):
-        ask(messages, f"Booked {book(file, behaviour.get('item', 'tea').format(pid=os.getpid()))}")
+        booked = book(file, behaviour.get("item", "tea").format(pid=os.getpid()))
+        ask([] if behaviour.get("no_loop") else messages, f"Booked {booked}")
     for file in behaviour.get("native", ()):
         native_write(file)
     if behaviour.get("child"):
