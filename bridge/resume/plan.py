@@ -25,6 +25,7 @@ from bridge.journal import Kind
 from bridge.jsontext import Json
 from bridge.lifecycle.coverage import UNRECORDED, Use
 from bridge.resume import bookkeeping
+from bridge.resume.draws import renumbered
 from bridge.resume.loops import Loop, ModelCall, TaskLoops
 from bridge.step_kinds import StepKind, database_of
 
@@ -43,7 +44,8 @@ class Plan(NamedTuple):
         dropped: the steps that are never replayed: those of these rounds, and the bookkeeping.
         waived: the side calls, which the agent need not make again.
         withheld: the positions of the entries whose ids, drawn values and rows are not given again.
-        shifted: the keys of further draws that are new, because a skipped round has drawn at the same place.
+        omitted: those of them whose draws the run does not make.
+        renumbered: the new keys of the other draws; see ``bridge.resume.draws``.
         places: the bookkeeping.
         files: the files that the skipped rounds have left, and which the agent's host must have.
         repeats: something unrecorded that is no bookkeeping happens again, such as a write before the first call.
@@ -56,7 +58,8 @@ class Plan(NamedTuple):
     dropped: Sequence[int] = ()
     waived: Sequence[int] = ()
     withheld: Sequence[int] = ()
-    shifted: Sequence[str] = ()
+    omitted: Sequence[int] = ()
+    renumbered: Mapping[str, str] = {}
     places: Sequence[str] = ()
     files: Sequence[str] = ()
     repeats: bool = False
@@ -216,6 +219,9 @@ class TaskWork:
             self.resumes, self.restarts = True, self.restarts + ("blamed" in body)
             self.turned_away += "turned_away" in body
             self.from_answer |= "from_answer" in body
+            names, omitted = body.get("renumbered", {}), {*body.get("omitted", ())}
+            draws = (pair for pair in self._draws.items() if pair[0] not in omitted)
+            self._draws = {at: [names.get(key, key) for key in keys] for at, keys in draws}
             self.places.update(body.get("places", ()))
             self._blamed.update(body.get("blamed", ()), body.get("skipped", ()))
 
@@ -292,17 +298,18 @@ class TaskWork:
             return Plan(review=review)
         dropped |= self._live_reads(dropped)
         sides = [loop.calls[0].call for loop in task.loops if not loop.uses_tools and has_loop]
-        withheld, shifted = self._withheld(rounds, skipped, dropped, books)
+        withheld, omitted = self._withheld(rounds, skipped, dropped, books)
         files = [] if self._allowed_before else self._files(skipped, uses, dropped.difference(books))
         repeats = has_driver or any(not _around(at, skipped) for at, _ in uses)
         if self.from_answer:
-            # The hook counts draws from a run's start, so it would give an old effect's id to a new one.
-            earlier = [at for at in (*self._steps, *self._reads) if at < self._suspended_at]
-            dropped |= self._steps.keys() & earlier
-            withheld, shifted = sorted({*withheld, *self._draws, *earlier}), []
+            earlier = {at for at in (*self._steps, *self._draws, *self._reads) if at < self._suspended_at}
+            dropped, omitted = dropped | (self._steps.keys() & earlier), omitted | earlier
+        withheld |= omitted
+        kept = (key for at, keys in self._draws.items() if at not in omitted for key in keys)
+        names = renumbered(kept, (key for at in omitted for key in self._draws.get(at, ())))
         return Plan(
-            sorted(dirty), sorted(dropped - {*sides}), sides, withheld, shifted, sorted(places), files,
-            repeats=repeats, renames=bool(self.turned_away), from_answer=self.from_answer,
+            sorted(dirty), sorted(dropped - {*sides}), sides, sorted(withheld), sorted(omitted), names,
+            sorted(places), files, repeats=repeats, renames=bool(self.turned_away), from_answer=self.from_answer,
         )  # fmt: skip
 
     def _is_books(self, use: Use, places: Collection[str]) -> bool:
@@ -381,8 +388,11 @@ class TaskWork:
 
     def _withheld(
         self, rounds: Sequence[_Round], skipped: Sequence[_Round], dropped: Collection[int], books: Sequence[int]
-    ) -> tuple[list[int], list[str]]:
-        """A replayed id must never meet a live store. So beside one, only a replayed effect keeps its draws."""
+    ) -> tuple[set[int], set[int]]:
+        """Returns the entries that are drawn anew, and those of the skipped rounds.
+
+        A replayed id must never meet a live store. So beside one, only a replayed effect keeps its draws.
+        """
         begins_turn = {at for at, call in self._events if not call}
         starts = sorted({*(each.start for each in rounds), *begins_turn})
         segment_of = partial(bisect_right, starts)
@@ -392,13 +402,13 @@ class TaskWork:
         }
         kept = [at for at, call in self._asked if self._steps[call].is_effect and call not in dropped]
         last_effects = {segment_of(at): at for at in kept}
-        asked, withheld, passed = [at for at, _ in self._asked], list[int](), set[str]()
-        spans, shifted = sorted((each.start, each.end) for each in skipped), list[str]()
+        asked, withheld = [at for at, _ in self._asked], set[int]()
+        spans = sorted((each.start, each.end) for each in skipped)
 
         def is_skipped(position: int) -> bool:
             return any(start < position <= end for start, end in spans[: bisect_right(spans, (position, 0))][-8:])
 
-        for position, keys in sorted(self._draws.items()):
+        for position in self._draws:
             segment, step = segment_of(position - 1), self._steps.get(position)
             if step is not None and step.kind == StepKind.MODEL:
                 # A tool's result may hold the id of something in memory.
@@ -408,13 +418,8 @@ class TaskWork:
                 is_new = following in dropped and (segment in live or step is not None)
             else:
                 is_new = segment in live or position in dropped
-            if is_skipped(position):
-                passed.update(key.rpartition("-")[0] for key in keys)
-            if is_new or is_skipped(position):
-                withheld.append(position)
-            else:
-                shifted += [key for key in keys if key.rpartition("-")[0] in passed]
-        return sorted([*withheld, *filter(is_skipped, self._reads)]), sorted({*shifted})
+            withheld.update([position] if is_new else ())
+        return withheld, {*filter(is_skipped, (*self._draws, *self._reads))}
 
     def _files(
         self, skipped: Sequence[_Round], uses: Sequence[tuple[int, Use]], dropped: Collection[int]

@@ -190,9 +190,9 @@ class History:
             self._open.pop(call, None)
         for side_call in filter(None, map(self._open.get, plan.get("waived", ()))):
             side_call.is_late = True
-        withheld, shifted = {*plan.get("withheld", ())}, {*plan.get("shifted", ())}
+        withheld, names = {*plan.get("withheld", ())}, plan.get("renumbered", {})
         self._drawn = {
-            call: ({key: ids[key] for key in ids.keys() - shifted}, server_ids)
+            call: ({names.get(key, key): ids[key] for key in ids}, server_ids)
             for call, (ids, server_ids) in self._drawn.items()
             if call not in withheld
         }

@@ -153,7 +153,7 @@ class DrawnValues:
         elif kind is Kind.CALL and body["phase"] == CallPhase.VALUES:
             self._apply_values(position, dict(body))
         elif kind is Kind.CALL and body["phase"] == CallPhase.RESUME:
-            self._withhold({*body.get("withheld", ())}, {*body.get("shifted", ())})
+            self._withhold({*body.get("withheld", ())}, body.get("renumbered", {}))
         elif kind is not Kind.CALL or body["phase"] in _STEPS:
             if kind is Kind.CALL and body["phase"] == CallPhase.INTENT and ("miss" in body or "outdated" in body):
                 # The run has left the path on which the values after the missed call were drawn.
@@ -212,12 +212,13 @@ class DrawnValues:
                 if marks := marks_of(body.get("texts", {}).get(key), value):
                     self.shown.add((process, key), marks)
 
-    def _withhold(self, positions: Collection[int], keys: Collection[str]) -> None:
-        """Lets a resumed run draw anew; see ``bridge.resume.plan``."""
+    def _withhold(self, positions: Collection[int], names: Mapping[str, str]) -> None:
+        """Lets a resumed run draw anew; see ``bridge.resume.plan``. A secret never gets another key."""
         self.entries = {at: body for at, body in self.entries.items() if at not in positions}
-        for body in self.entries.values() if keys else ():
-            for name in body.keys() & {"clocks", "drawn"}:
-                body[name] = {key: value for key, value in body[name].items() if key not in keys}
+        for body in self.entries.values() if names else ():
+            for member in body.keys() & {"clocks", "drawn"}:
+                keys = (key for key in body[member] if key not in names or "secret" not in body)
+                body[member] = {names.get(key, key): body[member][key] for key in keys}
 
     def _withdraw_misused(self) -> None:
         for body in self.entries.values():

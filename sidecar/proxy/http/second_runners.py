@@ -83,15 +83,15 @@ class SecondRunners:
         return self._interrupted
 
     async def _was_interrupted(self, task: str, process: AgentProcess) -> bool:
-        if (run := self._run_of(task)) is not None and run.number > 1:
-            return True
+        if (run := self._run_of(task)) is not None:
+            return run.number > 1
         handoff = Handoff.absent(task)
         with suppress(FormatNewer):
             async for entry in entries_of(self._store, task):
                 handoff.apply(entry, trusted=True)
         bound = handoff.bound or {}
         is_elsewhere = handoff.state is State.RUNNING and bound.get("endpoint") != self._agent.endpoint
-        is_first_here = handoff.attempts == 1 and bound.get("process", process.id) == process.id
+        is_first_here = handoff.attempts == 1 and bound.get("process") == process.id
         return handoff.calls is not None and not (is_elsewhere or is_first_here)
 
     def _run_of(self, task: str) -> Run | None:

@@ -161,7 +161,7 @@ def test_only_a_replayed_step_gets_its_draws_beside_a_live_store():
     work = {
         0: lambda: draw("in memory", "c-0"),
         1: lambda: (draw("skipped", "d-0"), journal.use(), at.update(read=journal.note("reads"))),
-        2: lambda: (draw("shifted", "d-1"), journal.step()),
+        2: lambda: (draw("renumbered", "d-1 e-0"), journal.step()),
     }
     calls = journal.loop(called("add"), called("mail"), called("add"), work=work)
     plan = journal.plan([MESSAGES])
@@ -171,7 +171,9 @@ def test_only_a_replayed_step_gets_its_draws_beside_a_live_store():
         "skipped",
         "read",
     ]
-    assert (plan.shifted, calls[0] in plan.withheld) == (["d-1"], True)
+    assert (plan.renumbered, calls[0] in plan.withheld) == ({"d-1 e-0": "d-0 e-0"}, True)
+    journal.add(Kind.CALL, **plan.entry(2))
+    assert journal.plan([MESSAGES]).renumbered == {}
 
 
 @pytest.mark.parametrize("has_use", [True, False])
@@ -253,13 +255,13 @@ def test_locks_and_temporary_copies_go_with_a_file():
     assert bookkeeping.indexes(["/.app/s/log.json", "/d/log.json"], [*names, "/d/ledger"]) == {names[0]}
 
 
-def test_a_run_that_begins_at_an_answer_takes_nothing_of_the_earlier_turns_and_draws_anew():
+def test_a_run_that_begins_at_an_answer_takes_nothing_of_the_earlier_turns():
     journal = Journal()
-    credit, read = journal.step(), journal.note("reads")
+    credit, read = journal.step(ids={"a-0": "x"}), journal.note("reads")
     [first] = journal.loop(said("Anything else?"))
     journal.answer_question("jam")
-    drawn, again = journal.note("values", drawn={"a-1": 1}), journal.step()
+    journal.step(ids={"a-1": "y"})
     journal.note("resume", from_answer=True)
     plan = journal.plan()
     assert (plan.from_answer, plan.dropped) == (True, [credit, first])
-    assert plan.withheld == [credit, read, first, drawn, again]
+    assert (plan.withheld, plan.renumbered) == ([credit, read, first], {"a-1": "a-0"})

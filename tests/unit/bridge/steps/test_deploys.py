@@ -163,11 +163,11 @@ def test_a_resume_leaves_out_steps_and_their_ids_and_gives_a_recording_by_its_pl
     task = Deployed()
     first, title = task.asked(ask("old")), task.asked(ask("title"))
     skipped = task.made(call(), ids={"skipped": "1"})
-    task.made(call(n=2), ids={"kept": "2", "shifted": "3"})
-    task.add(phase="resume", dropped=[skipped], withheld=[skipped], shifted=["shifted"], waived=[title])
+    task.made(call(n=2), ids={"kept": "2", "a-1": "3"})
+    task.add(phase="resume", dropped=[skipped], withheld=[skipped], renumbered={"a-1": "a-0"}, waived=[title])
     task.rerun()
     history, other = task.history, model.describe(ask("another day"))
-    assert (history.resumes, history.ids, history.unused[title].is_late) == (True, {"kept": "2"}, True)
+    assert (history.resumes, history.ids, history.unused[title].is_late) == (True, {"kept": "2", "a-0": "3"}, True)
     assert [history.unused_by_others(each) for each in (first, skipped)] == [True, False]
     assert history.find(other) is None
     history.place(other, first)

@@ -312,9 +312,9 @@ def test_a_resumed_run_draws_anew_what_its_plan_withholds():
     task = Journal()
     task.drew(values={"of a skipped round": 1})
     skipped = len(task.drafts)
-    task.drew(values={"kept": 2, "shifted": 3})
+    task.drew(values={"kept": 2, "a-1": 3})
     task.made(call())
     task.add(phase="resume", withheld=[skipped])
-    assert given(task.rerun()) == {"kept": 2, "shifted": 3}
-    task.add(phase="resume", shifted=["shifted"])
-    assert given(task.rerun()) == {"kept": 2}
+    assert given(task.rerun()) == {"kept": 2, "a-1": 3}
+    task.add(phase="resume", renumbered={"a-1": "a-0"})
+    assert given(task.rerun()) == {"kept": 2, "a-0": 3}
