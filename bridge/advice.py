@@ -508,7 +508,7 @@ CASES: Final[Mapping[str, Case]] = {
     ),
     "unrecorded/cut": Case(
         MAY_RUN,
-        "The kill came in a tool, or in code after a tool loop, after the agent {use}, which is not recorded. "
+        "In the interrupted tool, or in plain code after a model call, the agent {use}, which is not recorded. "
         "That code runs again. Finished tools do not.",
         _FIND_USES,
         _REPEAT,

@@ -97,6 +97,14 @@ class Loop:
         """Whether it offers tools, or goes on from its answers, as with tools that are written as text."""
         return bool(self.checkpoint.tools) or len(self.calls) > 1
 
+    def may_skip(self, call: ModelCall) -> bool:
+        """Returns whether a call's round is finished, and the agent does its work only if it gets that answer.
+
+        Plain code between two calls runs after any answer. A tool that is written as text ends at a stop sequence.
+        """
+        is_ordered = (call.reply is not None and call.reply.has_calls) or self.checkpoint.has_stops
+        return is_ordered and call is not self.calls[-1] and not call.is_signed
+
     @property
     def replies(self) -> list[Reply]:
         """Its answers."""

@@ -44,8 +44,8 @@ class Places:
 
     @property
     def finished_rounds(self) -> list[int]:
-        """The calls whose rounds the run is in, and an earlier run has finished."""
-        return [calls[-1].call for loop, calls in self._given.items() if calls[-1] is not loop.calls[-1]]
+        """The calls whose rounds the run is in, and a resume may skip."""
+        return [calls[-1].call for loop, calls in self._given.items() if loop.may_skip(calls[-1])]
 
     def follows_skip(self, call: int) -> bool:
         """Returns whether the round before a call is skipped."""

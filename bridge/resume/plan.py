@@ -289,7 +289,7 @@ class TaskWork:
         dirty = {
             each.call.call
             for each in rounds
-            if each.is_finished and not each.call.is_signed
+            if each.loop.may_skip(each.call)
             if is_unseen or each.call.call in self._blamed or _any_in(work, each)
         }
         skipped = [each for each in rounds if each.call.call in dirty]
@@ -368,9 +368,11 @@ class TaskWork:
         current = [each for each in rounds if each.loop.turn == task.turn]
         if cut := [use for at, use in uses if self._is_cut(at, current)]:
             return review_of(cut, "cut")
-        signed = [each for each in rounds if each.is_finished and each.call.is_signed]
-        if unskippable := [use for at, use in uses if _around(at, signed)]:
-            return review_of(unskippable, "signed")
+        kept = [each for each in rounds if each.is_finished and not each.loop.may_skip(each.call)]
+        skipped = [each for each in rounds if each.loop.may_skip(each.call)]
+        if repeated := [(at, use) for at, use in uses if _around(at, kept) and not _around(at, skipped)]:
+            is_signed = any(each.call.is_signed for each in _around(repeated[0][0], kept))
+            return review_of((use for _, use in repeated), "signed" if is_signed else "cut")
         return None
 
     def _is_cut(self, position: int, rounds: Sequence[_Round]) -> bool:
@@ -430,7 +432,7 @@ class TaskWork:
 
     def to_blame(self, task: TaskLoops, calls: Iterable[int]) -> list[int]:
         """Returns the finished rounds in which some steps were made."""
-        rounds = [each for each in self._rounds(task) if each.is_finished and not each.call.is_signed]
+        rounds = [each for each in self._rounds(task) if each.loop.may_skip(each.call)]
         return sorted({each.call.call for call in calls for each in _around(call, rounds)[-1:]})
 
 

@@ -176,6 +176,12 @@ class Transcript:
         offered = _objects_in([self.body.get(name) for name in TOOL_MEMBERS], skipped="properties")
         return frozenset(tool["name"] for tool in offered if isinstance(tool.get("name"), str))
 
+    @property
+    def has_stops(self) -> bool:
+        """Whether it has stop sequences."""
+        settings = (self.body, *map(object_at, self.body.values()))
+        return any(each.get(name) for each in settings for name in ("stop", "stop_sequences", "stopSequences"))
+
     @cached_property
     def instructions(self) -> str:
         """Its system prompt."""

@@ -115,7 +115,7 @@ class LoopCall:
         members = self._resume.checkpoints.members(
             step.journal.next_position, intent["request"], step.stored_text, content
         )
-        has_tools = any(self._request.body.get(name) for name in TOOL_MEMBERS)
+        has_tools = any(self._request.body.get(name) for name in TOOL_MEMBERS) or self._request.has_stops
         marks = {"has_tools": has_tools, "signed": self._is_signed, "spliced": self._is_spliced}
         marks["has_token"] = bool(step.request.token)
         return members | {name: True for name, holds in marks.items() if holds}

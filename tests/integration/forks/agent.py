@@ -181,7 +181,7 @@ def brief_work(text, behaviour):
         probe(file)
     for file in behaviour.get("databases", ()):
         booked = book(file, behaviour.get("item", "tea").format(pid=os.getpid()))
-        ask([] if behaviour.get("no_loop") else messages, f"Booked {booked}")
+        ask(messages, f"Booked {booked}")
     for file in behaviour.get("native", ()):
         native_write(file)
     if behaviour.get("child"):
@@ -189,7 +189,7 @@ def brief_work(text, behaviour):
     if file := behaviour.get("writes"):
         Path(file).write_text(f"by {os.getpid()}" if behaviour.get("signs") else "done")
     post("/pay", {"worker": steady(process_id)() if behaviour.get("posts_pid") else 0, "reply": {"echo": None}})
-    last = ask([] if behaviour.get("no_loop") else messages, "Sum up.")
+    last = ask(messages, "Sum up.")
     hand_over(behaviour)
     MEMORY[:] = messages
     return last + voucher

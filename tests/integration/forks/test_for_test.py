@@ -265,7 +265,7 @@ async def test_a_second_run_without_a_kill_finds_a_platforms_card_too(start):
 
 async def test_a_process_id_in_a_row_needs_a_review(start):
     project = await start()
-    task = await project.task("One.", brief=1, no_loop=1, databases=["shop.db"], item="tea for {pid}")
+    task = await project.task("One.", brief=1, databases=["shop.db"], item="tea for {pid}")
     status, out = await killed(project, await project.export(task, "--for-test"), "--kills", "1")
     assert (status, "waits for a review" in out) == (1, True), out
 

@@ -70,7 +70,7 @@ async def killed(project, task, *options, arguments=()):
 
 
 async def test_a_process_id_in_an_effect_fails_and_is_named(project):
-    task = await project.task("Pay.", brief=1, posts_pid=1, tells_pid=1, no_loop=1)
+    task = await project.task("Pay.", brief=1, posts_pid=1, tells_pid=1)
     status, rows, out = await killed(project, task, "--kills", "2", "--seed", "3")
     assert (status, rows) == (1, ["1 0 0 same", "1 0 1 waits for a review"]), out
     assert re.search(
@@ -81,7 +81,7 @@ async def test_a_process_id_in_an_effect_fails_and_is_named(project):
 
 @matrix
 async def test_it_passes_with_either_advice(project):
-    task = await project.task("Pay.", brief=1, posts_pid=1, no_loop=1)
+    task = await project.task("Pay.", brief=1, posts_pid=1)
     flag = re.search(r"--record-repeatable (\S+)", (await killed(project, task, "--kills", "1"))[2])
     assert (await killed(project, task, *flag[0].split()))[:2] == (0, ["0 0 0 same"] * 3)
     mended = await project.task("Pay.", brief=1, posts_pid=1, wrapped=1)
@@ -102,7 +102,7 @@ async def test_an_unrecorded_counter_fails_is_not_reached_and_passes_as_advised(
 @matrix
 async def test_a_counter_is_repeated_by_the_kills_after_it_unless_it_is_recorded(project, counter):
     port, got = counter
-    task = await project.task("Count.", brief=1, counter=port, no_loop=1)
+    task = await project.task("Count.", brief=1, counter=port)
     assert (await killed(project, task, "--uncontained"))[:2] == (1, ["0 0 0 same", *["0 1 0 same"] * 2])
     mended, before = await project.task("Count.", brief=1, counter=port, wrapped=1), len(got)
     assert ((await killed(project, mended))[:2], len(got)) == ((0, ["0 0 0 same"] * 4), before)
@@ -233,11 +233,11 @@ def contents(directory):
 
 @pytest.mark.usefixtures("overlays")
 async def test_writes_that_the_recorder_missed_are_found_and_the_users_files_stay(project, tmp_path):
-    task = await project.task("Note.", brief=1, no_loop=1)
+    task = await project.task("Note.", brief=1)
     (project.directory / "link").symlink_to(tmp_path)
     (tmp_path / "linked.txt").write_text("mine\n")
     files = [f"{tmp_path}/far.db", "link/linked.txt", f"{project.directory}/near.db"]
-    project.edit(brief=1, native=files, no_loop=1)
+    project.edit(brief=1, native=files)
     before = contents(tmp_path), contents(project.directory)
     status, _, out = await killed(project, task, "--kills", "1", arguments=["--writes", f"{tmp_path}/starts.txt"])
     assert (status, (contents(tmp_path), contents(project.directory))) == (1, before), out

@@ -129,6 +129,14 @@ def loop(context, items, tools=("add", "mail", "write", "insert", "pay", "stamp"
         save(context, results)
 
 
+def workflow(context):
+    """Plain code uses the message's tool between two calls that offer none."""
+    items = [*histories[context]]
+    items += ask(items, [])[0]
+    result = use(context, items[0]["content"], "5")
+    return use(context, "wait", ask([*items, WIRE().user(result)], [])[1] + "!")
+
+
 def turn(context, message):
     text, job = (
         message["parts"][0]["text"],
@@ -145,7 +153,7 @@ def turn(context, message):
         threading.Thread(target=ask, args=[[WIRE().user(text)], [], "Write a title."]).start()
     context = "all" if "shared" in TRAITS else context
     save(context, [WIRE().user(text)])
-    said = loop(context, [*histories[context]])
+    said = workflow(context) if "workflow" in TRAITS else loop(context, [*histories[context]])
     if "mails after" in TRAITS:
         use(context, "mail", "receipt!")
     if "jobs" in TRAITS:

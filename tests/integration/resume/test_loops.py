@@ -109,6 +109,13 @@ async def test_an_unrecorded_write_that_would_happen_again_needs_a_review(shop, 
     assert shop.mails == [*before, before[-1]]
 
 
+@pytest.mark.parametrize(("tool", "reason"), [("stamp", "diverged"), ("mail", "unrecorded")])
+async def test_plain_code_between_two_calls_is_never_skipped(shop, tool, reason):
+    await shop.begin("workflow")
+    review = await shop.in_review(await shop.kill_in_tool(tool))
+    assert (review["reason"], shop.mails + shop.payments) == (reason, ["5"])
+
+
 async def test_a_finished_round_whose_effect_differs_is_skipped(shop):
     await shop.begin()
     shop.kills = [3]

@@ -265,3 +265,11 @@ def test_a_run_that_begins_at_an_answer_takes_nothing_of_the_earlier_turns():
     plan = journal.plan()
     assert (plan.from_answer, plan.dropped) == (True, [credit, first])
     assert (plan.withheld, plan.renumbered) == ([credit, read, first], {"a-1": "a-0"})
+
+
+@pytest.mark.parametrize("members", [{}, {"stop": ["Observation:"]}, {"config": {"stopSequences": ["<"]}}])
+def test_a_round_without_a_tool_call_is_skipped_only_if_a_stop_sequence_may_have_ended_one(members):
+    journal = Journal()
+    calls = journal.loop(said("Pay five euros."), None, tools=(), work={0: journal.use}, **members)
+    plan = journal.plan()
+    assert (plan.skipped, plan.review and plan.review["cause"]) == ((calls[:1], None) if members else ((), "cut"))
