@@ -38,6 +38,8 @@ def generate(seed):
     draw, names = random.Random(seed), (f"item{number}" for number in range(100))
     store = draw.choice(STORES)
     traits = [*store, *(() if "jobs" in store else draw.choice(JOBS)), "credits", *draw.sample(HABITS, 2)]
+    if "asks" in traits:  # the order's id would be drawn anew, which needs a review: see the resume's limits
+        traits.append("no order")
 
     def calls():
         return [(tool, next(names)) for tool in draw.choices(RECORDED + UNRECORDED, k=draw.choice([1, 1, 2]))]

@@ -148,6 +148,7 @@ def turn(context, message):
         sql("INSERT INTO jobs VALUES (?, ?, 'running')", job, context)
     if "credits" in TRAITS:
         sql("UPDATE credits SET n = n - 1")
+    if "credits" in TRAITS and "no order" not in TRAITS:
         sql("INSERT INTO orders VALUES (?, ?)", str(uuid.uuid4()), text)
     if "title" in TRAITS:
         threading.Thread(target=ask, args=[[WIRE().user(text)], [], "Write a title."]).start()
