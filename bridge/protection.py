@@ -19,7 +19,7 @@ from bridge.jsontext import Json
 from bridge.lifecycle import answered
 from bridge.lifecycle.coverage import LEFT_OPEN, UNRECORDED, Use
 from bridge.lifecycle.handoff import Handoff
-from bridge.resume.bookkeeping import covers_file
+from bridge.resume.bookkeeping import covers_database, covers_file
 
 PROTECTED, PROTECTED_EXCEPT, NOT_OBSERVED = "protected", "protected_except", "not_observed"
 REPLAY, RESUME, REVIEW, REPEAT = "replay", "resume", "review", "repeat"
@@ -157,7 +157,7 @@ class Protection(NamedTuple):
         options: the ``--record-function`` that would record a use, where one is known.
         recovery: what a kill leads to. ``REPEAT`` is a replay that repeats unrecorded uses.
         books: the places that are the application's bookkeeping.
-        resumed: see ``CallLedger``.
+        resumed, own_writes: see ``CallLedger``.
     """
 
     verdict: str
@@ -171,6 +171,7 @@ class Protection(NamedTuple):
     recovery: str = REPLAY
     books: Sequence[str] = ()
     resumed: Json | None = None
+    own_writes: Sequence[str] = ()
 
     @classmethod
     def of(cls, handoff: Handoff, home: str, *, has_late_use: bool = False) -> Protection:
@@ -192,7 +193,7 @@ class Protection(NamedTuple):
         recovery = REVIEW if coverage.asks_review and (uses or not is_observed) else recovery
         return cls(
             verdict, uses, harmless, coverage.was_unattached, coverage.is_checked, costs, exemptions, options,
-            recovery, sorted(calls.books), calls.resumed,
+            recovery, sorted(calls.books), calls.resumed, sorted(calls.own_writes),
         )  # fmt: skip
 
     @property
@@ -266,7 +267,8 @@ class Protection(NamedTuple):
         return "system check: none, so the writes and connections of native code were not seen"
 
     def _remedy(self, use: Use) -> str:
-        if self.recovery == RESUME and covers_file(self.books, use[1]):
+        is_books = covers_file(self.books, use[1]) or covers_database(self.books, use[1], self.own_writes)
+        if self.recovery == RESUME and is_books:
             return "the agent's own bookkeeping, which a resume writes again"
         if self.recovery == RESUME:
             return _IN_A_LOOP + (

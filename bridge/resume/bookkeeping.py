@@ -5,8 +5,9 @@ a table or a key, receives a model's answer, a tool call with its id, or the cli
 pid file count too. The id of a task or a call is no evidence, and nor is the message's text: an order may have it.
 
 A ``books`` entry names such ``places``. It also says which other written files are ``present`` or ``gone``. With
-``background``, code that may work for any task has written to those places, unrecorded. The intent of a write to a
-database has its ``places``, those that it ``inserts`` into, and ``is_books`` if all are known to be bookkeeping.
+``background``, code that may work for any task has written to those places, unrecorded. ``own_writes`` are the
+tables that code without a run has written to. The intent of a write to a database has its ``places``, those that
+it ``inserts`` into, and ``is_books`` if all are known to be bookkeeping.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ _PLAIN: Final = re.compile(r"[A-Za-z0-9 ,.:;!?_-]+")
 _TEXT_MIN, _TEXT_MAX, _ID_MIN = 12, 200, 8
 _ID_TAIL: Final = 12
 _OF_PROCESS: Final = re.compile(r".*[./](?:lock|lck|pid)")
+_TEMPORARY: Final = re.compile(r"\A\.?tmp\w*\Z|\.te?mp\b")
 _WRITES: Final = re.compile(r"(?i)\b(?:insert|update|delete|replace|merge)\b")
 _INSERTS: Final = re.compile(r"(?i)\s*insert\b")
 
@@ -93,6 +95,12 @@ def indexes(places: Collection[str], written: Iterable[str]) -> set[str]:
     }
 
 
+def covers_database(places: Collection[str], target: str, own_writes: Iterable[str]) -> bool:
+    """Returns whether the unrecorded use of a database is bookkeeping, as with a loop that saves messages."""
+    tables = [place for place in own_writes if place.rpartition("#")[0] == target]
+    return bool(tables) and all(table in places for table in tables)
+
+
 def covers_file(places: Collection[str], path: str) -> bool:
     """Returns whether a file is bookkeeping: a place, a lock, or a temporary copy beside a place."""
     directory, _, name = path.rpartition("/")
@@ -100,4 +108,5 @@ def covers_file(places: Collection[str], path: str) -> bool:
         return True
     neighbours = (place.rpartition("/") for place in places)
     names = [other for parent, _, other in neighbours if directory and parent == directory]
-    return any(other in name or re.search(r"(?:\A|\.)te?mp", name) for other in names)
+    is_copy = any(f"{other}." in f"{name}." and name.lstrip(".").startswith(other.lstrip(".")) for other in names)
+    return is_copy or bool(names and _TEMPORARY.search(name))

@@ -153,10 +153,11 @@ class TaskWork:
     _draws: dict[int, Collection[str]] = field(default_factory=dict)  # the keys in each entry
     _reads: list[int] = field(default_factory=list)
     _blamed: set[int] = field(default_factory=set)
+    _own_writes: set[str] = field(default_factory=set)
     _present: set[str] = field(default_factory=set)
     _has_background: bool = False
-    _asked_at: int = 0  # the position of the last entry that asks for a review
-    _allowed_before: int = 0
+    _asked_at: dict[str, int] = field(default_factory=dict)  # by cause, the last entry that asks for a review
+    _allowed: dict[str, int] = field(default_factory=dict)  # likewise, that an operator has resolved
     _suspended_at: int = 0
 
     def apply(self, position: int, kind: Kind, body: Mapping[str, Any]) -> None:
@@ -165,7 +166,7 @@ class TaskWork:
             self._events.append((position, 0))
             self._suspended_at = position if kind is Kind.SUSPENDED else self._suspended_at
         elif kind is Kind.RESOLVED:
-            self._allowed_before = self._asked_at
+            self._allowed |= self._asked_at
             for effect in body.get("effects") or ():
                 step = self._steps.get(int(number) if (number := effect["step"][5:]).isdecimal() else 0)
                 if step is not None:
@@ -212,9 +213,10 @@ class TaskWork:
         elif phase == CallPhase.BOOKS:
             self.places.update(body.get("places", ()))
             self._present = self._present.union(body.get("present", ())).difference(body.get("gone", ()))
+            self._own_writes.update(body.get("own_writes", ()))
             self._has_background |= "background" in body
         elif phase == CallPhase.RESUME and "review" in body:
-            self._asked_at = position if body["review"] else self._asked_at
+            self._asked_at |= {body["review"]["cause"]: position} if body["review"] else {}
         elif phase == CallPhase.RESUME:
             self.resumes, self.restarts = True, self.restarts + ("blamed" in body)
             self.turned_away += "turned_away" in body
@@ -230,12 +232,16 @@ class TaskWork:
     @property
     def written_places(self) -> set[str]:
         """The files, tables and keys that the task has written."""
-        return {*self.written, *(place for step in self._steps.values() for place in step.places)}
+        return {
+            *self.written,
+            *self._own_writes,
+            *(place for step in self._steps.values() for place in step.places),
+        }
 
     @property
     def is_allowed(self) -> bool:
-        """Whether an operator has allowed the repeat about which a plan or a run has last asked."""
-        return self._allowed_before == self._asked_at > 0
+        """Whether an operator has allowed a request without a place."""
+        return "placeless" in self._allowed
 
     def has_new_uses(self, places: Collection[str]) -> bool:
         """Returns whether the newest run's turn has done something unrecorded, other than bookkeeping."""
@@ -245,7 +251,7 @@ class TaskWork:
 
     def skipped_uses(self, task: TaskLoops) -> list[Use]:
         """Returns the uses in the rounds that a resume skips."""
-        skipped = [each for each in self._rounds(task) if each.call.call in task.skipped]
+        skipped = [span for span in self._rounds(task) if span.call.call in task.skipped]
         return [use for at, use in self._uses if _around(at, skipped) and not self._is_books(use, self.places)]
 
     def books(self, known: Collection[str], own_writes: Mapping[str, Collection[str]]) -> set[str]:
@@ -287,19 +293,19 @@ class TaskWork:
         uses = [(at, use) for at, use in uses if not use[1].startswith(_DRIVER)]
         work = sorted([*(at for at, _ in uses), *strays])
         dirty = {
-            each.call.call
-            for each in rounds
-            if each.loop.may_skip(each.call)
-            if is_unseen or each.call.call in self._blamed or _any_in(work, each)
+            span.call.call
+            for span in rounds
+            if span.loop.may_skip(span.call)
+            if is_unseen or span.call.call in self._blamed or _any_in(work, span)
         }
-        skipped = [each for each in rounds if each.call.call in dirty]
+        skipped = [span for span in rounds if span.call.call in dirty]
         dropped = {*dirty, *books, *self._inside(skipped, rounds), *self._not_its_own(strays, rounds)}
         if (review := self._review(task, rounds, uses)) is not None:
             return Plan(review=review)
         dropped |= self._live_reads(dropped)
         sides = [loop.calls[0].call for loop in task.loops if not loop.uses_tools and has_loop]
         withheld, omitted = self._withheld(rounds, skipped, dropped, books)
-        files = [] if self._allowed_before else self._files(skipped, uses, dropped.difference(books))
+        files = self._files(skipped, uses, dropped.difference(books))
         repeats = has_driver or any(not _around(at, skipped) for at, _ in uses)
         if self.from_answer:
             earlier = {at for at in (*self._steps, *self._draws, *self._reads) if at < self._suspended_at}
@@ -313,7 +319,9 @@ class TaskWork:
         )  # fmt: skip
 
     def _is_books(self, use: Use, places: Collection[str]) -> bool:
-        return use[0] in FILE_VERBS and bookkeeping.covers_file(places, use[1])
+        if use[0] in FILE_VERBS:
+            return bookkeeping.covers_file(places, use[1])
+        return bookkeeping.covers_database(places, use[1], self._own_writes)
 
     def _rounds(self, task: TaskLoops) -> list[_Round]:
         """Returns the rounds of the loops that use tools, in every run that had them."""
@@ -327,8 +335,8 @@ class TaskWork:
                 current[loop] = _Round(*known[call], position)
                 rounds.append(current[loop])
             elif not call:
-                for each in current.values():
-                    each.end = position
+                for span in current.values():
+                    span.end = position
                 current.clear()
         return rounds
 
@@ -336,14 +344,14 @@ class TaskWork:
         """Returns the steps of some rounds. Beside a parallel loop, an effect may be that loop's, and stays."""
         found: set[int] = set()
         calls = sorted(self._steps)
-        loops = {each.loop: None for each in rounds}
-        for each in skipped:
-            others = [loop for loop in loops if loop is not each.loop and not each.encloses(loop)]
+        loops = {span.loop: None for span in rounds}
+        for span in skipped:
+            others = [loop for loop in loops if loop is not span.loop and not span.encloses(loop)]
             beside = (
-                [other for other in rounds if other.loop in others and _runs_beside(other, each)] if others else []
+                [other for other in rounds if other.loop in others and _runs_beside(other, span)] if others else []
             )
             foreign = {call.call for loop in others for call in loop.calls}
-            for call in calls[bisect_right(calls, each.start) : bisect_right(calls, each.end - 1)]:
+            for call in calls[bisect_right(calls, span.start) : bisect_right(calls, span.end - 1)]:
                 is_anothers = self._steps[call].is_effect and any(call in other for other in beside)
                 found.update(() if call in foreign or (is_anothers and not self._steps[call].origin) else [call])
         return found
@@ -352,10 +360,10 @@ class TaskWork:
         """Returns the effects of unknown origin that were made while the task waited for its model."""
         return {call for call in strays if (around := _around(call, rounds)) and all(map(self._is_idle, around))}
 
-    def _is_idle(self, each: _Round) -> bool:
+    def _is_idle(self, span: _Round) -> bool:
         """Whether the agent cannot have received the answer with which a round begins."""
-        is_first = each.start == each.call.asked_at
-        return each.call.reply is None or (is_first and each.call.call in self._unreceived)
+        is_first = span.start == span.call.asked_at
+        return span.call.reply is None or (is_first and span.call.call in self._unreceived)
 
     def _live_reads(self, dropped: Collection[int]) -> set[int]:
         """Returns the recorded reads of each Redis server on which no write is replayed."""
@@ -364,25 +372,26 @@ class TaskWork:
         return {call for call, step in redis.items() if step.target not in replayed}
 
     def _review(self, task: TaskLoops, rounds: Sequence[_Round], uses: Sequence[tuple[int, Use]]) -> Json | None:
-        uses = [(at, use) for at, use in uses if at > self._allowed_before]
-        current = [each for each in rounds if each.loop.turn == task.turn]
+        allowed = max(self._allowed.get(cause, 0) for cause in ("cut", "signed"))
+        uses = [(at, use) for at, use in uses if at > allowed]
+        current = [span for span in rounds if span.loop.turn == task.turn]
         if cut := [use for at, use in uses if self._is_cut(at, current)]:
             return review_of(cut, "cut")
-        kept = [each for each in rounds if each.is_finished and not each.loop.may_skip(each.call)]
-        skipped = [each for each in rounds if each.loop.may_skip(each.call)]
+        kept = [span for span in rounds if span.is_finished and not span.loop.may_skip(span.call)]
+        skipped = [span for span in rounds if span.loop.may_skip(span.call)]
         if repeated := [(at, use) for at, use in uses if _around(at, kept) and not _around(at, skipped)]:
-            is_signed = any(each.call.is_signed for each in _around(repeated[0][0], kept))
+            is_signed = any(span.call.is_signed for span in _around(repeated[0][0], kept))
             return review_of((use for _, use in repeated), "signed" if is_signed else "cut")
         return None
 
     def _is_cut(self, position: int, rounds: Sequence[_Round]) -> bool:
         """Whether a use would happen again: in a tool that the kill has cut, or in plain code after a loop."""
         around = _around(position, rounds)
-        finished = [each for each in around if each.is_finished]
-        for each in (each for each in around if not each.is_finished and not self._is_idle(each)):
-            calls = each.call.reply.calls if each.call.reply else ()
-            inner = [other for other in around if each.encloses(other.loop)]
-            if any(other.encloses(each.loop) for other in finished):
+        finished = [span for span in around if span.is_finished]
+        for span in (span for span in around if not span.is_finished and not self._is_idle(span)):
+            calls = span.call.reply.calls if span.call.reply else ()
+            inner = [other for other in around if span.encloses(other.loop)]
+            if any(other.encloses(span.loop) for other in finished):
                 continue  # the whole tool is skipped
             if not (len(calls) <= 1 and any(other.is_finished or self._is_idle(other) for other in inner)):
                 return True
@@ -396,7 +405,7 @@ class TaskWork:
         A replayed id must never meet a live store. So beside one, only a replayed effect keeps its draws.
         """
         begins_turn = {at for at, call in self._events if not call}
-        starts = sorted({*(each.start for each in rounds), *begins_turn})
+        starts = sorted({*(span.start for span in rounds), *begins_turn})
         segment_of = partial(bisect_right, starts)
         # An agent that has failed before its loop may have met a store that nothing has shown.
         live = {
@@ -405,10 +414,10 @@ class TaskWork:
         kept = [at for at, call in self._asked if self._steps[call].is_effect and call not in dropped]
         last_effects = {segment_of(at): at for at in kept}
         asked, withheld = [at for at, _ in self._asked], set[int]()
-        spans = sorted((each.start, each.end) for each in skipped)
+        begins, ends = sorted(span.start for span in skipped), sorted(span.end for span in skipped)
 
         def is_skipped(position: int) -> bool:
-            return any(start < position <= end for start, end in spans[: bisect_right(spans, (position, 0))][-8:])
+            return bisect_left(begins, position) > bisect_left(ends, position)
 
         for position in self._draws:
             segment, step = segment_of(position - 1), self._steps.get(position)
@@ -426,18 +435,22 @@ class TaskWork:
     def _files(
         self, skipped: Sequence[_Round], uses: Sequence[tuple[int, Use]], dropped: Collection[int]
     ) -> list[str]:
-        written = {name for at, (_, name) in uses if name in self._present and _around(at, skipped)}
-        databases = (database_of(self._steps[call].target) for call in dropped if self._steps[call].is_effect)
+        allowed = self._allowed.get("missing", 0)
+        written = {
+            name for at, (_, name) in uses if at > allowed and name in self._present and _around(at, skipped)
+        }
+        steps = (self._steps[call] for call in dropped if call > allowed)
+        databases = (database_of(step.target) for step in steps if step.is_effect)
         return sorted(written.union(path for path in databases if path.startswith("/")))
 
     def to_blame(self, task: TaskLoops, calls: Iterable[int]) -> list[int]:
         """Returns the finished rounds in which some steps were made."""
-        rounds = [each for each in self._rounds(task) if each.loop.may_skip(each.call)]
-        return sorted({each.call.call for call in calls for each in _around(call, rounds)[-1:]})
+        rounds = [span for span in self._rounds(task) if span.loop.may_skip(span.call)]
+        return sorted({span.call.call for call in calls for span in _around(call, rounds)[-1:]})
 
 
 def _around(position: int, rounds: Sequence[_Round]) -> list[_Round]:
-    return [each for each in rounds if position in each]
+    return [span for span in rounds if position in span]
 
 
 def _any_in(positions: Sequence[int], span: _Round) -> bool:

@@ -85,6 +85,8 @@ class Bookkeeping:
 
     async def _learn(self, places: Collection[str]) -> None:
         if places and self._is_loaded:
+            with suppress(StoreError):  # another sidecar may have added some
+                self._digests |= dict.fromkeys((await self._store.get_value(self._key) or "").split())
             self._digests |= dict.fromkeys(map(digest, places))
             with suppress(StoreError):  # the task's own journal has them too
                 await self._store.put_value(self._key, " ".join(self._digests))

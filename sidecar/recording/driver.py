@@ -23,6 +23,7 @@ from bridge.steps.machine import TURN_END, Machine
 from bridge.steps.model import Outcome, Step
 from sidecar.errors import StoreError
 from sidecar.ports import Sealer
+from sidecar.recording.bookkeeping import note
 from sidecar.recording.commands import RunCommands
 from sidecar.recording.journal import CallJournal, CallRefused
 from sidecar.recording.resumes import OwnWrites, Resumes, ResumeStore, RunResume
@@ -259,6 +260,13 @@ class StepDrivers:
         members = await self.resumes.books.judge(writes, marks, is_evident=is_evident) if drivers else {}
         is_resumed = len(runs) == 1 and all(driver.history.resumes for driver in drivers.values())
         return members, "is_books" in members and is_resumed
+
+    async def note_own_write(self, runs: Sequence[Run], place: str, sample: str) -> None:
+        """Journals that code without a run writes to a table while some runs are at work. See ``judge_write``."""
+        await self.judge_write(runs, {place: sample})
+        for journal in map(self.journal, runs):
+            if journal.ledger is not None and place not in journal.ledger.own_writes:
+                note(journal, own_writes=[place])
 
     async def retries_message(self, run: Run) -> bool:
         """See ``RunResume.retries_message``."""

@@ -243,6 +243,7 @@ class CallLedger:
         has_loop: a model call that offers tools has a checkpoint, so a re-run can resume.
         resumed: the body of the last ``resume`` entry that a run has begun with, or None.
         books: the places that are known to be bookkeeping.
+        own_writes: the tables that code without a run has written to meanwhile.
         used_in_round: the names in ``outside`` that were journalled after the last model call.
         is_copying: the task is a fork that lacks some of its original's entries, and so must not run.
     """
@@ -277,6 +278,7 @@ class CallLedger:
     has_loop: bool = field(default=False, kw_only=True)
     resumed: Json | None = field(default=None, kw_only=True)
     books: set[str] = field(default_factory=set, kw_only=True)
+    own_writes: set[str] = field(default_factory=set, kw_only=True)
     used_in_round: set[str] = field(default_factory=set, kw_only=True)
     _asked: Json | None = None  # the review that a plan has asked for
     _is_planned: bool = False  # a plan has found that no resume skips ``unattributed``
@@ -377,6 +379,7 @@ class CallLedger:
 
     def _note_resume(self, body: Mapping[str, Any]) -> None:
         self.books.update(body.get("places", ()))
+        self.own_writes.update(body.get("own_writes", ()))
         if "review" in body:
             self._asked, self._is_planned = body["review"] or None, not body["review"]
         elif body["phase"] == CallPhase.RESUME and not body.keys() & {"blamed", "turned_away"}:

@@ -108,6 +108,8 @@ class Gate:
             self.system.note_claim(name)
         elif action == "changed":
             self._attribution.note_own_write(name, report.get("verb", ""))
+            with suppress(CallRefused, StoreError):
+                await self._steps.note_own_write(self._attribution.runs_of(""), name, report.get("sample", ""))
         elif action == "serves" and name.isdecimal():
             is_new = await self.system.note_server(
                 int(name[:9]), report.get("namespace", ""), self._attribution.active(token)

@@ -3,8 +3,10 @@
 The settings are JSON: the ``model``, ``shop`` and ``mail`` servers, an ``api`` of ``wires``, and ``traits``.
 """
 
+import fcntl
 import json
 import os
+import queue
 import socket
 import sqlite3
 import sys
@@ -24,6 +26,7 @@ LOG = os.open(DIRECTORY / "notes.log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 IS_RESTARTED = os.fstat(LOG).st_size > 0
 DATA = DIRECTORY / "data"
 histories, carts, tasks, busy = defaultdict(list), defaultdict(list), {}, set()
+unsaved, queued = [], queue.Queue()
 
 
 def note(what, **details):
@@ -43,7 +46,28 @@ def save(context, items, calls=()):
                 print(json.dumps(item), file=file)
         elif "sqlite" in TRAITS:
             row = str(uuid.uuid4()), context, json.dumps(item), json.dumps(calls)
-            sql("INSERT INTO messages VALUES (?, ?, ?, ?)", *row)
+            unsaved.append(row) if "saver" in TRAITS else sql("INSERT INTO messages VALUES (?, ?, ?, ?)", *row)
+    if "checkpoints" in TRAITS:
+        sql("INSERT INTO checkpoints VALUES (?, ?, ?)", time.time_ns(), context, json.dumps(histories[context]))
+        sql("DELETE FROM checkpoints WHERE context = ? AND at < ?", context, time.time_ns() - 10**8)
+
+
+def keep_saving():
+    while True:
+        time.sleep(0.4)
+        while unsaved:
+            sql("INSERT INTO messages VALUES (?, ?, ?, ?)", *unsaved.pop(0))
+
+
+def keep_working():
+    while True:
+        context, message, result = queued.get()
+        threading.Thread(target=lambda *job: job[2].put(turn(*job[:2])), args=[context, message, result]).start()
+
+
+def through_queue(context, message):
+    queued.put((context, message, result := queue.Queue()))
+    return result.get()
 
 
 def load():
@@ -55,12 +79,16 @@ def load():
         sql("CREATE TABLE IF NOT EXISTS jobs (id TEXT PRIMARY KEY, context, status)")
         sql("CREATE TABLE IF NOT EXISTS orders (id TEXT PRIMARY KEY, item)")
         sql("CREATE TABLE IF NOT EXISTS credits AS SELECT 10 AS n")
+        sql("CREATE TABLE IF NOT EXISTS checkpoints (at, context, history)")
         open_calls = {}
         for context, item, calls in sql("SELECT context, item, calls FROM messages ORDER BY rowid"):
             histories[context].append(json.loads(item))
             open_calls[context] = json.loads(calls)
         for context, calls in open_calls.items() if "interrupts" in TRAITS else ():
             save(context, WIRE().results([(call, "interrupted") for call in calls]) if calls else [])
+    for trait, target in (("saver", keep_saving), ("queue", keep_working)):
+        if trait in TRAITS:
+            threading.Thread(target=target).start()
     if "fails jobs" in TRAITS:
         sql("UPDATE jobs SET status = 'failed' WHERE status = 'running'")
     for job, context in (
@@ -150,6 +178,10 @@ def turn(context, message):
         sql("UPDATE credits SET n = n - 1")
     if "credits" in TRAITS and "no order" not in TRAITS:
         sql("INSERT INTO orders VALUES (?, ?)", str(uuid.uuid4()), text)
+    if "lock" in TRAITS:
+        lock = (DATA / f"{context}.lock").open("w")
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        print(os.getpid(), file=lock, flush=True)
     if "title" in TRAITS:
         threading.Thread(target=ask, args=[[WIRE().user(text)], [], "Write a title."]).start()
     context = "all" if "shared" in TRAITS else context
@@ -173,7 +205,8 @@ def work(message):
     try:
         if context in busy:
             raise OSError("This conversation is busy.")
-        said, state = turn(context, message), "INPUT_REQUIRED" if "asks" in TRAITS else "COMPLETED"
+        said = (through_queue if "queue" in TRAITS else turn)(context, message)
+        state = "INPUT_REQUIRED" if "asks" in TRAITS else "COMPLETED"
     except (OSError, sqlite3.Error) as error:
         said, state = repr(error), "FAILED"
     answer = {"messageId": f"m{time.monotonic_ns()}", "role": "ROLE_AGENT", "parts": [{"text": said}]}

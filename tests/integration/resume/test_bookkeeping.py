@@ -5,7 +5,10 @@ from contextlib import closing
 
 import pytest
 
+from sidecar.testing.processes import wait_for
+from tests.integration.local.conftest import SLOW_S
 from tests.integration.resume.conftest import is_flagged, said
+from tests.matrix import matrix
 
 
 def rows(shop, query):
@@ -111,3 +114,20 @@ async def test_a_history_that_all_conversations_share_is_given_back(shop):
     assert await shop.say("do pay:6", "bob") == f"Turn 4 {done}, pay 6"
     assert await shop.say("do pay:7", "new") == f"Turn 5 {done}, pay 6, pay 7"
     assert (shop.mails, shop.payments, len(shop.calls)) == (["anne", "bobby", "eve"], ["5", "6", "7"], 11)
+
+
+@pytest.mark.parametrize("trait", matrix(["saver", "checkpoints", "lock", "queue"], ci=["saver", "queue"]))
+async def test_other_bookkeeping_needs_no_review_with_two_conversations(shop, trait):
+    await shop.begin("sqlite", trait)
+    for name in ("anne", "bobby"):
+        await shop.say(f"do pay:{name}", name)
+    tasks = [await shop.open(f"do add:tea-{name} pay:{name}! checkout:now", name) for name in ("anne", "bobby")]
+    await shop.sidecar.noted("hold", 2)
+    await wait_for(lambda: rows(shop, "SELECT count(*) FROM messages") == [16], SLOW_S)
+    shop.kill()
+    for name, task in zip(("anne", "bobby"), tasks, strict=True):
+        done = f"is done: pay {name}, add tea-{name}, pay {name}!, checkout now"
+        assert said(await shop.answer(task)) == f"Turn 2 {done}"
+        assert await shop.say(f"do pay:{name}-again", name) == f"Turn 3 {done}, pay {name}-again"
+    paid = [text for name in ("anne", "bobby") for text in (name, f"{name}!", f"tea-{name}", f"{name}-again")]
+    assert (sorted(shop.payments), len(shop.calls)) == (sorted(paid), 16)

@@ -2,6 +2,7 @@
 // Reports the tables that start-up code and background loops change.
 'use strict';
 
+const { inspect } = require('node:util');
 const { guarded } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
@@ -13,8 +14,11 @@ const SQLITE_TOKENS = new RegExp(String.raw`${COMMON}|\x60[^\x60]*\x60|\[[^\]]*\
 const POSTGRES_TOKENS = new RegExp(String.raw`(?<![\w$])(?:[eE]'(?:\\.|[^'\\])*'|(\$(?:[^\W\d]\w*)?\$).*?\1)|${COMMON}`, 'gs');
 const WRITE = /\b(insert|replace|merge|delete|(?<!for |key |do |on )update)(?: or \w+)?(?: into| from|(?<=update(?: or \w+)?))(?: only)? (?:[\p{L}\d_$]+ ?\. ?)*([\p{L}\d_$]+)/gu;
 
-/** @type {Set<string>} The target, the table, and the verb of each report since the last message. */
-const reported = new Set();
+const SAMPLES_MAX = 30;
+const SAMPLE_CHARS = 1000;
+
+/** @type {Map<string, number>} By target, table and verb, the number of reports since the last message. */
+const reported = new Map();
 
 /** Whether the calling code works for no run and no request, and outside a store that is protected. */
 function isOwnCode() {
@@ -26,30 +30,35 @@ function isOwnCode() {
 const keyOf = (target, name, verb) => `${verb} ${target}#${name}`;
 
 /**
- * Reports a write, once between two messages.
+ * Reports a write. The first ones between two messages show whether the table keeps the conversation.
  * @param {string} target
  * @param {string} name
  * @param {string} verb
+ * @param {unknown} values
  */
-function report(target, name, verb) {
-  if (reported.has(keyOf(target, name, verb))) return;
-  reported.add(keyOf(target, name, verb));
-  guarded('a write without a run', () => proxy.report('local', { changed: `${target}#${name}`, verb }, ''));
+function report(target, name, verb, values) {
+  reported.set(keyOf(target, name, verb), (reported.get(keyOf(target, name, verb)) ?? 0) + 1);
+  guarded('a write without a run', () => {
+    const text = inspect(values, { depth: 8, maxStringLength: null, breakLength: Infinity });
+    const sample = text.slice(0, SAMPLE_CHARS) + text.slice(SAMPLE_CHARS).slice(-SAMPLE_CHARS);
+    proxy.report('local', { changed: `${target}#${name}`, verb, sample }, '');
+  });
 }
 
 /**
  * Returns a function to call if a text of SQL has changed a row, or undefined if that needs no report.
  * @param {string} target
  * @param {string} text
+ * @param {unknown} parameters
  */
-function reporterOf(target, text) {
+function reporterOf(target, text, parameters) {
   if (!(isOwnCode() && /insert|replace|merge|update|delete/i.test(text))) return undefined;
   /** @type {(token: string) => string} */
   const plain = (token) => ('"`['.includes(token[0]) ? token.slice(1, -1).replace(/[^\p{L}\d]/gu, '_') : ' ');
   const shown = text.replace(target.startsWith('sql:/') ? SQLITE_TOKENS : POSTGRES_TOKENS, plain).replace(/\s+/g, ' ').toLowerCase();
   const writes = [...shown.matchAll(WRITE)].map(([, verb, table]) => [table, /update|delete/.test(verb) ? verb : 'insert']);
-  if (writes.every(([table, verb]) => reported.has(keyOf(target, table, verb)))) return undefined;
-  return () => writes.forEach(([table, verb]) => report(target, table, verb));
+  if (writes.every(([table, verb]) => (reported.get(keyOf(target, table, verb)) ?? 0) >= SAMPLES_MAX)) return undefined;
+  return () => writes.forEach(([table, verb]) => report(target, table, verb, [text, parameters]));
 }
 
 module.exports = { reported, reporterOf };

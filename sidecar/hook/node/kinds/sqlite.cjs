@@ -328,7 +328,7 @@ class Connection {
    */
   #reportingWrites(call) {
     const target = !(this.isClosed || this.#isBusy) && this.#linkNow()?.target;
-    const report = target && reporterOf(target, call.text);
+    const report = target && reporterOf(target, call.text, call.parameters);
     if (!report) return call;
     const act = () => {
       const before = this.changes();

@@ -238,7 +238,7 @@ function coverClient(Client, file) {
 /** Makes a query. Without a run, reports its tables unless the server says that it has changed no row. */
 function queryAndReport(original, args) {
   const text = [args[0]?.text, args[0]].find((each) => typeof each === 'string');
-  const report = text && !runs.current() && guarded('pg', () => reporterOf(targetOf(this), text));
+  const report = text && !runs.current() && guarded('pg', () => reporterOf(targetOf(this), text, args[0]?.values ?? args[1]));
   if (!report) return original.apply(this, args);
   const hasWritten = (result) => result?.rowCount !== 0 && /^(INSERT|UPDATE|DELETE|MERGE)/.test(result?.command);
   const checked = (results) => {

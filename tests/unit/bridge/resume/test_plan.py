@@ -65,7 +65,7 @@ def test_a_use_that_would_happen_again_needs_a_review_once(last):
     assert (ledger.review()["cause"], ledger.review()["places"]) == ("cut", ["db:27017"])
     journal.add(Kind.RESOLVED, effects=[{"step": "workspace"}])
     ledger.settle([], "unrecorded")
-    assert (journal.plan().review, ledger.review(), journal.read()[1].is_allowed) == (None, None, True)
+    assert (journal.plan().review, ledger.review(), journal.read()[1].is_allowed) == (None, None, False)
 
 
 def test_an_answer_that_the_agent_never_got_has_cut_nothing():
@@ -251,6 +251,9 @@ def test_each_table_of_a_transaction_is_judged_by_its_own_values():
 def test_locks_and_temporary_copies_go_with_a_file():
     names = ["/d/log.json", "/d/log.json.17.new", "/d/.tmp81", "/e/app.lock", "/d/ledger", "/e/tmp81", "x.lock"]
     assert [bookkeeping.covers_file(["/d/log.json"], name) for name in names] == [True] * 4 + [False] * 3
+    assert not any(
+        bookkeeping.covers_file(["/d/log"], f"/d/{name}") for name in ("catalog", "logs", "temperature")
+    )
     names = ["/.app/s/index.json", "/.app/s/work/ledger", "/.app/ledger"]
     assert bookkeeping.indexes(["/.app/s/log.json", "/d/log.json"], [*names, "/d/ledger"]) == {names[0]}
 
@@ -273,3 +276,12 @@ def test_a_round_without_a_tool_call_is_skipped_only_if_a_stop_sequence_may_have
     calls = journal.loop(said("Pay five euros."), None, tools=(), work={0: journal.use}, **members)
     plan = journal.plan()
     assert (plan.skipped, plan.review and plan.review["cause"]) == ((calls[:1], None) if members else ((), "cut"))
+
+
+@pytest.mark.parametrize(("tables", "is_cut"), [([MESSAGES], False), ([MESSAGES, ORDERS], True), ([], True)])
+def test_a_background_loop_is_bookkeeping_if_all_its_tables_are(tables, is_cut):
+    journal = Journal()
+    journal.loop(called("add"))
+    journal.use("sql:/app.db")
+    journal.note("books", own_writes=tables)
+    assert bool(journal.plan([MESSAGES]).review) == is_cut

@@ -238,7 +238,7 @@ class Link:
             # A test's database lacks the replayed rows, which a repair at start-up would have found.
             has_changed |= proxy.OFFLINE and "update" in statement.words
             for table, verb in sql.row_writes(statement.shown) if has_changed else ():
-                own_writes.report(self._target, table, verb)
+                own_writes.report(self._target, table, verb, lambda: (operation.text, operation.parameters()))
         if failure is not None:
             raise failure
         return value

@@ -4,8 +4,13 @@ from __future__ import annotations
 
 from .. import proxy, runs
 
-reported: set[tuple[str, str, str]] = set()
-"""The target, the table, and the verb of each report since the last message."""
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_SAMPLES_MAX, _SAMPLE_CHARS = 30, 1000
+reported: dict[tuple[str, str, str], int] = {}
+"""By target, table and verb, the number of reports since the last message."""
 
 
 def is_own_code() -> bool:
@@ -14,11 +19,13 @@ def is_own_code() -> bool:
     return not is_exempt and runs.current() is None and runs.current_request() is None
 
 
-def report(target: str, name: str, verb: str) -> None:
-    """Reports a write, once between two messages."""
-    if (target, name, verb) not in reported:
+def report(target: str, name: str, verb: str, values: Callable[[], object]) -> None:
+    """Reports a write. The first ones between two messages show whether the table keeps the conversation."""
+    if (count := reported.get((target, name, verb), 0)) < _SAMPLES_MAX:
+        text = str(values())
+        sample = text[:_SAMPLE_CHARS] + text[_SAMPLE_CHARS:][-_SAMPLE_CHARS:]
         try:  # noqa: SIM105
-            proxy.notify("local", "changed", f"{target}#{name}", verb=verb)
+            proxy.notify("local", "changed", f"{target}#{name}", verb=verb, sample=sample)
         except OSError:  # the store must work without the sidecar
             pass
-        reported.add((target, name, verb))  # only now, or another thread could go on before the sidecar knows
+        reported[target, name, verb] = count + 1  # only now, or another thread could go on unreported
