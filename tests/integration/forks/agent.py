@@ -189,7 +189,7 @@ def brief_work(text, behaviour):
     if file := behaviour.get("writes"):
         Path(file).write_text(f"by {os.getpid()}" if behaviour.get("signs") else "done")
     post("/pay", {"worker": steady(process_id)() if behaviour.get("posts_pid") else 0, "reply": {"echo": None}})
-    last = ask(messages, "Sum up.")
+    last = ask([] if behaviour.get("no_loop") else messages, "Sum up.")
     hand_over(behaviour)
     MEMORY[:] = messages
     return last + voucher

@@ -75,7 +75,7 @@ class Project(Local):
             seen.task_id,
         ), redacted.err
         self.file = self.stage.directory / "task.jsonl"
-        self.file.write_text(redacted.out, "utf-16", newline="\r\n")  # as PowerShell does
+        self.file.write_text(redacted.out, "utf-8-sig", newline="\r\n")  # as Windows editors do
         texts = readable(redacted.out) + plain.err + redacted.err
         assert [each for each in secrets if each in texts] == []
         return plain.err
