@@ -532,6 +532,15 @@ CASES: Final[Mapping[str, Case]] = {
         "Keep the agent's files on a volume that every host has, or in --workspace.",
         subject="the task, whose files are missing",
     ),
+    "unrecorded/memory": Case(
+        MAY_RUN,
+        "A resume has skipped a finished round, because the agent {use} there. A later tool's result now lacks a "
+        "value from that round, so the agent has lost something that it held in memory, such as a cart's item.",
+        "Compare the tools' results in dhp-sidecar calls with what the task has yet to do.",
+        (Choice("resolve", "The task does not need that value", _RUN_AGAIN),),
+        _RECORD_USES,
+        subject="the task, whose agent has lost memory",
+    ),
     "unrecorded/placeless": Case(
         MAY_RUN,
         "The re-run has sent a model request that fits no place in its recorded loop. The model may order a "

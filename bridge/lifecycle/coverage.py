@@ -95,6 +95,8 @@ class Coverage:
         self._note_step(phase, body)
         if phase == CallPhase.INTENT:
             self._note_gap(holds=self.is_unconfirmed)
+        elif phase == CallPhase.RESUME and body.get("review"):  # a plan has stopped the run before its message
+            self.on_unsent()
         elif phase in (CallPhase.UNRECORDED, CallPhase.OUTSIDE):
             verb, name = body.get("use") or ("used", body["address"])
             self.unreviewed.add((verb, name))

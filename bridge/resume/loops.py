@@ -208,6 +208,12 @@ class TaskLoops:
             self._loops = [loop for turn in range(self.turn + 1) for loop in self._chain(turn)]
         return self._loops
 
+    @property
+    def has_skipped_mixed_round(self) -> bool:
+        """Whether a skipped round has called several tools, of which one may only have changed memory."""
+        replies = (call.reply for call in self._calls.values() if call.call in self.skipped and call.reply)
+        return any(len({tool.name for tool in reply.calls}) > 1 for reply in replies)
+
     def of_turn(self, turn: int) -> list[Loop]:
         """Returns the loops of one turn."""
         return [loop for loop in self.loops if loop.turn == turn]

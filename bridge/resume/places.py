@@ -15,6 +15,7 @@ from bridge.resume.loops import Loop, ModelCall, TaskLoops, has_words_of, is_sam
 from bridge.resume.transcript import Item, Transcript, operation_of
 
 _VALUE: Final = re.compile(r"[\w-]+")
+_DISTINCT_MIN: Final = 3
 
 
 class Places:
@@ -83,6 +84,16 @@ class Places:
                 if call.call in self._task.skipped and may_order:
                     return call
         return None
+
+    def lacks_memory(self, request: Transcript) -> bool:
+        """Returns whether a tool's result has lost a value that a skipped call was given, as a cart's item."""
+        if (continued := self._continued(request)) is None:
+            return False
+        loop, last = continued
+        skipped = (call.reply for call in loop.calls[: loop.calls.index(last)] if call.call in self._task.skipped)
+        given = " ".join(str(tool.arguments) for reply in skipped if reply for tool in reply.calls)
+        values = {value for value in _VALUE.findall(given) if len(value) >= _DISTINCT_MIN}
+        return bool(values) and not values.isdisjoint(_lost_values(loop, last, request))
 
     def _next(self, calls: Sequence[ModelCall]) -> ModelCall | None:
         call = next((call for call in calls if call.call not in self._task.skipped), None)
@@ -153,12 +164,16 @@ def _is_midway(request: Transcript, message: str) -> bool:
 
 def _uses_stale_values(loop: Loop, last: ModelCall, request: Transcript, later: Sequence[ModelCall]) -> bool:
     """Whether a later tool call uses a value that a tool has returned before, and does not return now."""
-    names = last.reply.random_ids if last.reply else set()
-    old, new = _result_values(loop.checkpoint.items, names), _result_values(request.last_round, names)
-    if not (stale := old - new - {*_VALUE.findall(loop.message)}):
+    if not (stale := _lost_values(loop, last, request) - {*_VALUE.findall(loop.message)}):
         return False
     calls = (tool for call in later if call.reply for tool in call.reply.calls)
     return any(not stale.isdisjoint(_VALUE.findall(str(tool.arguments))) for tool in calls)
+
+
+def _lost_values(loop: Loop, call: ModelCall, request: Transcript) -> set[str]:
+    """Returns the words that a call's tools have returned before, and do not return now."""
+    names = call.reply.random_ids if call.reply else set()
+    return _result_values(loop.checkpoint.items, names) - _result_values(request.last_round, names)
 
 
 def _result_values(items: Sequence[Item], names: Collection[str]) -> set[str]:

@@ -238,10 +238,9 @@ class TaskWork:
             *(place for step in self._steps.values() for place in step.places),
         }
 
-    @property
-    def is_allowed(self) -> bool:
-        """Whether an operator has allowed a request without a place."""
-        return "placeless" in self._allowed
+    def is_allowed(self, cause: str) -> bool:
+        """Returns whether an operator has resolved a review with a cause."""
+        return cause in self._allowed
 
     def has_new_uses(self, places: Collection[str]) -> bool:
         """Returns whether the newest run's turn has done something unrecorded, other than bookkeeping."""

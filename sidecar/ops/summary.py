@@ -156,7 +156,11 @@ class _Summary:
     def _other_costs(self, kill: Interruption) -> Iterator[str]:
         if kill.has_review:
             yield "a review"
-        if kill.run and not self._is_protected:
+        plan = (self._handoff.calls and self._handoff.calls.resumed) or {}
+        if kill.run and "places" in plan:
+            yield "the agent's own bookkeeping was written again"
+        is_skipped = plan and "repeats" not in plan and not self._handoff.coverage.has_gap
+        if kill.run and not (self._is_protected or is_skipped):
             yield "work that is not recorded may have been repeated"
 
     def next_commands(self) -> Iterator[Line]:

@@ -230,11 +230,15 @@ class RunResume:
             return splice.again()
         turn = self.turn(requests)
         if requests.places.would_repeat(request, turn) is not None:
-            loops, work = await self._resumes.read(self._run.task)
-            if not work.is_allowed:
-                await self._stop(review=review_of(work.skipped_uses(loops), "placeless"))
-                raise in_review()
+            await self.require_review("placeless")
         return requests.for_provider(request, turn, is_rerun=self._run.number > 1)
+
+    async def require_review(self, cause: str) -> None:
+        """Stops the run for a review of its skipped rounds, unless an operator has given that."""
+        loops, work = await self._resumes.read(self._run.task)
+        if not work.is_allowed(cause):
+            await self._stop(review=review_of(work.skipped_uses(loops), cause))
+            raise in_review()
 
     async def check_own_writes(self) -> None:
         """Ends a replay if the agent has changed its bookkeeping since the plan, as delayed start-up code does."""
@@ -258,6 +262,8 @@ class RunResume:
         await self._journal.committed()
         loops, work = await self._resumes.read(self._run.task)
         if work.restarts >= RESTARTS_MAX or not any(loop.uses_tools for loop in loops.loops):
+            return False
+        if loops.has_skipped_mixed_round:  # its memory may be the cause, and a further skip would hide that
             return False
         books = work.bookkeeping_steps(await self._resumes.places(loops, work))
         blamed: list[int] = []

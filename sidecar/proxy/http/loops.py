@@ -51,6 +51,8 @@ class LoopCall:
         if self._requests is not None and (is_kept := self._requests.remembers(request)) is not None:
             self._step.run.conversation.on_history(is_kept)
         if self._history.resumes:
+            if self._requests is not None and self._requests.places.lacks_memory(request):
+                await self._resume.require_review("memory")
             self.take_place()
 
     def take_place(self) -> None:

@@ -153,7 +153,7 @@ def _file_with_key(config: Config, sealed: Sequence[str]) -> str:
 
 def _key_ring(config: Config) -> KeyRing:
     if config.store.remote:
-        return KeyRing.from_config(config, None, postgres_backend().stored_keys(config.store.url, create=False))
+        return KeyRing.from_config(config, None, postgres_backend().stored_keys(config.store.url))
     own = config.store_path.with_name(f"{config.store_path.name}-key")
     return KeyRing.from_config(config, own if own.exists() else None)
 

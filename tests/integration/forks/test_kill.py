@@ -72,7 +72,7 @@ async def killed(project, task, *options, arguments=()):
 async def test_a_process_id_in_an_effect_fails_and_is_named(project):
     task = await project.task("Pay.", brief=1, posts_pid=1, tells_pid=1)
     status, rows, out = await killed(project, task, "--kills", "2", "--seed", "3")
-    assert (status, rows) == (1, ["1 0 0 same", "1 0 1 waits for a review"]), out
+    assert (status, rows) == (1, ["1 0 0 same", "0 0 1 waits for a review"]), out
     assert re.search(
         r"cause: .*/pay\) differs in the re-run: .*worker.*\d+.*\nfix: .*@recorded.*--record-repeatable", out
     )
@@ -233,11 +233,12 @@ def contents(directory):
 
 @pytest.mark.usefixtures("overlays")
 async def test_writes_that_the_recorder_missed_are_found_and_the_users_files_stay(project, tmp_path):
-    task = await project.task("Note.", brief=1)
+    """Between two calls of one loop, such a write would need a review instead."""
+    task = await project.task("Note.", brief=1, no_loop=1)
     (project.directory / "link").symlink_to(tmp_path)
     (tmp_path / "linked.txt").write_text("mine\n")
     files = [f"{tmp_path}/far.db", "link/linked.txt", f"{project.directory}/near.db"]
-    project.edit(brief=1, native=files)
+    project.edit(brief=1, native=files, no_loop=1)
     before = contents(tmp_path), contents(project.directory)
     status, _, out = await killed(project, task, "--kills", "1", arguments=["--writes", f"{tmp_path}/starts.txt"])
     assert (status, (contents(tmp_path), contents(project.directory))) == (1, before), out

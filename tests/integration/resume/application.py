@@ -116,6 +116,8 @@ def use(context, tool, what):
     """``what`` may end in ``!``, after which the first process waits to be killed."""
     if tool == "add":
         carts[context].append(what)
+    elif tool == "list":
+        what = " ".join(carts[context])
     elif tool == "mail":
         with socket.create_connection(("127.0.0.1", SETTINGS["mail"])) as server:
             server.sendall(f"{what} {uuid.uuid4()}\n".encode())
@@ -145,7 +147,11 @@ def ask(items, tools, system="You run a shop."):
     return WIRE().ask(SETTINGS["model"], system, tools, items, model=model, stream="stream" in TRAITS)
 
 
-def loop(context, items, tools=("add", "mail", "write", "insert", "pay", "stamp", "checkout", "delegate", "wait")):
+def loop(
+    context,
+    items,
+    tools=("add", "mail", "write", "insert", "pay", "stamp", "checkout", "delegate", "wait", "list"),
+):
     while True:
         answer, text, calls = ask(items, tools)
         items += answer

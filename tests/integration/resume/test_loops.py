@@ -116,6 +116,14 @@ async def test_plain_code_between_two_calls_is_never_skipped(shop, tool, reason)
     assert (review["reason"], shop.mails + shop.payments) == (reason, ["5"])
 
 
+@pytest.mark.parametrize(("tool", "reason"), [("list", "unrecorded"), ("checkout", "diverged")])
+async def test_memory_that_a_skipped_round_has_visibly_lost_needs_a_review(shop, tool, reason):
+    await shop.begin()
+    shop.kills = [4]
+    review = await shop.in_review(await shop.open(f"do add:tea&mail:ann add:jam {tool}:now checkout:again"))
+    assert (review["reason"], shop.mails, shop.payments) == (reason, ["ann"], ["tea+jam"] * (tool == "checkout"))
+
+
 async def test_a_finished_round_whose_effect_differs_is_skipped(shop):
     await shop.begin()
     shop.kills = [3]

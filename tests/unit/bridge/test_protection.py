@@ -297,6 +297,11 @@ def test_the_verdict_says_which_way_a_kill_takes(entries, recovery, outlook):
     assert [line.endswith(outlook) for line in found.ways] == [True]
 
 
+def test_a_run_that_a_plan_has_stopped_leaves_the_verdict_as_it_was():
+    stopped = (Kind.ORPHANED, {}), CLAIMED, FRESH, call("resume", review={"reason": "unrecorded"})
+    assert Protection.of(fold(KNOWN, LOOP, REDIS, *stopped), HOME).verdict == "protected_except"
+
+
 def test_a_resume_needs_no_remedy_for_bookkeeping():
     found = Protection.of(fold(KNOWN, LOOP, *JOBS, REDIS), HOME)
     assert found.headline == "protected by a resume, with these limits:"

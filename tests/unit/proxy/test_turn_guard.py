@@ -15,7 +15,8 @@ async def test_a_turn_that_a_doubt_has_cut_short_does_not_end(doubt):
         journal.ledger.apply({"phase": "doubt", "call": 0, "reason": "its session has changed", **doubt})
     run = Mock(halting=True, steps=None, processes=AsyncMock())
 
-    may_end = await StepDrivers.may_end_turn(Mock(journal=lambda _: journal), run, is_question=False)
+    drivers = Mock(journal=lambda _: journal, retries_message=AsyncMock(return_value=False))
+    may_end = await StepDrivers.may_end_turn(drivers, run, is_question=False)
 
     assert may_end is (doubt is None)
     journal.append.assert_not_called()

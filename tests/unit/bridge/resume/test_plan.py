@@ -65,7 +65,11 @@ def test_a_use_that_would_happen_again_needs_a_review_once(last):
     assert (ledger.review()["cause"], ledger.review()["places"]) == ("cut", ["db:27017"])
     journal.add(Kind.RESOLVED, effects=[{"step": "workspace"}])
     ledger.settle([], "unrecorded")
-    assert (journal.plan().review, ledger.review(), journal.read()[1].is_allowed) == (None, None, False)
+    assert (journal.plan().review, ledger.review(), journal.read()[1].is_allowed("placeless")) == (
+        None,
+        None,
+        False,
+    )
 
 
 def test_an_answer_that_the_agent_never_got_has_cut_nothing():

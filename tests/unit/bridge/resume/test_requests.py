@@ -381,3 +381,15 @@ def test_a_later_turn_has_no_note_and_keeps_a_last_answer_of_several_items_toget
     journal.note("resume", skipped=calls[:1])
     later = Journal("more").requests(earlier=[journal.loops])
     assert items(sent(later, request(TEA, thought, DONE, MORE))) == [TEA, *rounds(A), thought, DONE, MORE]
+
+
+@pytest.mark.parametrize(("now", "is_lost"), [("cart: jam", True), ("cart: tea, jam at noon", False)])
+def test_a_result_without_a_value_of_a_skipped_round_shows_lost_memory(now, is_lost):
+    journal, mixed, jam = Journal(), called("add", "mail", what="tea"), called("add", what="jam")
+    before = [TEA, *rounds(mixed), jam, result(jam, "cart: tea, jam at dawn")]
+    calls = [journal.ask(body(*before[:end]), answer) for end, answer in ((1, mixed), (3, jam), (5, None))]
+    requests = journal.requests(calls[0])
+    assert requests.task.has_skipped_mixed_round
+    assert not requests.places.lacks_memory(request(TEA))
+    take(requests, request(TEA))
+    assert requests.places.lacks_memory(request(TEA, jam, result(jam, now))) == is_lost
