@@ -38,6 +38,7 @@ from sidecar.tools.chaos.topology import DATABASE
 # cancel_waits     during a fault, the owner could not carry out a cancel within 5 s; retry
 # behind           the replica with the newest state of the task was unavailable; retry
 # no_agent         no agent was available for longer than a new message waits; resend
+# no_list          during a fault, no agent could say whether it lists tasks, and none had said so before; retry
 # draining         a gateway that is shutting down accepts nothing new; send to another
 # no_majority      too few voters were reachable (with one store per host); resend
 # store_held       a stopped process held SQLite's only write lock, which cannot be revoked
@@ -88,6 +89,7 @@ def kind(record: Record, op: Op) -> str:
         "cancel_waits": "has not canceled it yet" in reported and fault,
         "behind": "replicas are behind" in reported and fault,
         "no_agent": absent > ABSENT_S,
+        "no_list": "whether it lists tasks" in reported and fault,
         "no_majority": NO_MAJORITY.search(reported) and alone,
         "store_held": "database is locked" in reported and record.struck("stop", op.started_at, op.ended_at),
         "disk_full": FULL.search(reported) and record.struck("full", op.started_at - RECENT_S, op.ended_at),
