@@ -85,6 +85,12 @@ class Places:
                     return call
         return None
 
+    def is_extra(self, request: Transcript) -> bool:
+        """Returns whether a request offers no tools, in a task with tools that has no such recording left."""
+        plain = (call for loop in self._task.loops if not loop.checkpoint.tools for call in loop.calls)
+        has_tools = any(loop.checkpoint.tools for loop in self._task.loops)
+        return has_tools and not request.tools and not any(self._is_open(call.call) for call in plain)
+
     def lacks_memory(self, request: Transcript) -> bool:
         """Returns whether a tool's result has lost a value that a skipped call was given, as a cart's item."""
         if (continued := self._continued(request)) is None:

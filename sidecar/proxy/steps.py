@@ -206,6 +206,7 @@ class OpenStep:
         use: for an operator, why the step is not simply repeated or replayed; or "".
         held_members: further members for the entry that holds the step for a review.
         follows_skip: its recording comes after rounds that the run skips.
+        is_extra: it is a side call that its turn has lacked, or made too late. A rehearsal does without it.
         sent: the parsed body and the bytes that are sent in place of the agent's, or None.
         stored_text: the text of the request that its intent stores, or None.
         is_held: the step has been held or refused, and its run is being stopped.
@@ -227,7 +228,7 @@ class OpenStep:
         self.use, self.is_held = "", False
         self.sent: tuple[Json, bytes] | None = None
         self.stored_text: Text | None = None
-        self.follows_skip = False
+        self.follows_skip = self.is_extra = False
 
     async def follow(self, pending: PendingStep) -> None:
         """Carries out the machine's verdicts until the agent has its answer."""
@@ -295,7 +296,8 @@ class OpenStep:
         self.is_held = True
         if refusal.stops:
             await self.run.stop(refusal.text)
-        if refusal.code == "not_recorded" and (self.run.journal is None or not self.env.config.offline):
+        is_miss = not self.is_extra if self.run.journal is None else not self.env.config.offline
+        if refusal.code == "not_recorded" and is_miss:
             self.run.rehearsal.note_miss(refusal.text)
             return CallRefused(refusal.code, f"an earlier turn is being replayed, and {self.run.rehearsal.miss}")
         return CallRefused(refusal.code, refusal.text) if refusal.text else fenced()

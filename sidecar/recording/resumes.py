@@ -291,11 +291,10 @@ class RunResume:
         loops, work = await self._resumes.read(run.task)
         if work.turned_away >= TURNED_AWAY_MAX or work.has_new_uses(await self._resumes.places(loops, work)):
             return False
-        extra = {"task": run.task, "fence": 0}
         log.info(
             "task %s: the agent has not taken its message up, which is sent again",
             run.task,
-            extra=extra,
+            extra={"task": run.task, "fence": 0},
         )
         await asyncio.sleep(TURNED_AWAY_S * 2**work.turned_away)
         self._note(turned_away=True)
@@ -320,8 +319,11 @@ class RunResume:
         run = self._run
         self._note(**members)
         if "blamed" in members:
-            extra = {"task": run.task, "fence": 0}
-            log.info("task %s: its re-run has diverged, and starts again", run.task, extra=extra)
+            log.info(
+                "task %s: its re-run has diverged, and starts again",
+                run.task,
+                extra={"task": run.task, "fence": 0},
+            )
             run.processes.restart_agent()
             run.halting = True
             run.owner.lose(DIVERGED_RUN)

@@ -216,7 +216,7 @@ class DrawnValues:
         """Lets a resumed run draw anew; see ``bridge.resume.plan``. A secret never gets another key."""
         self.entries = {at: body for at, body in self.entries.items() if at not in positions}
         for body in self.entries.values() if names else ():
-            for member in body.keys() & {"clocks", "drawn"}:
+            for member in sorted(body.keys() & {"clocks", "drawn"}):
                 keys = (key for key in body[member] if key not in names or "secret" not in body)
                 body[member] = {names.get(key, key): body[member][key] for key in keys}
 

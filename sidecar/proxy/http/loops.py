@@ -50,6 +50,7 @@ class LoopCall:
         await self._resume.check_own_writes()
         if self._requests is not None and (is_kept := self._requests.remembers(request)) is not None:
             self._step.run.conversation.on_history(is_kept)
+        self._step.is_extra = self._requests is not None and self._requests.places.is_extra(request)
         if self._history.resumes:
             if self._requests is not None and self._requests.places.lacks_memory(request):
                 await self._resume.require_review("memory")

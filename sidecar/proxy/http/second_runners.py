@@ -65,8 +65,11 @@ class SecondRunners:
         if not found:
             return False
         task = found[0][0]
-        extra = {"task": task, "fence": 0}
-        log.info("task %s: the agent continues it by itself too, and that runner waits", task, extra=extra)
+        log.info(
+            "task %s: the agent continues it by itself too, and that runner waits",
+            task,
+            extra={"task": task, "fence": 0},
+        )
         if len(found) == 1 and await self._has_ended(task, asked.hung_up):
             await self._give_final_answer(asked, *found[0])
             return True

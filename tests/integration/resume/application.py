@@ -14,7 +14,7 @@ import threading
 import time
 import uuid
 from collections import defaultdict
-from contextlib import closing
+from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -188,6 +188,9 @@ def turn(context, message):
         lock = (DATA / f"{context}.lock").open("w")
         fcntl.flock(lock, fcntl.LOCK_EX)
         print(os.getpid(), file=lock, flush=True)
+    if "late title" in TRAITS and IS_RESTARTED:  # the first process would have made it after the turn
+        with suppress(OSError):
+            ask([WIRE().user(text)], [], "Write a title.")
     if "title" in TRAITS:
         threading.Thread(target=ask, args=[[WIRE().user(text)], [], "Write a title."]).start()
     context = "all" if "shared" in TRAITS else context

@@ -131,3 +131,11 @@ async def test_other_bookkeeping_needs_no_review_with_two_conversations(shop, tr
         assert await shop.say(f"do pay:{name}-again", name) == f"Turn 3 {done}, pay {name}-again"
     paid = [text for name in ("anne", "bobby") for text in (name, f"{name}!", f"tea-{name}", f"{name}-again")]
     assert (sorted(shop.payments), len(shop.calls)) == (sorted(paid), 16)
+
+
+async def test_a_side_call_that_a_turn_has_lacked_does_not_fail_its_replay(shop):
+    await shop.begin("late title")
+    await shop.say("do add:tea")
+    await shop.restart()
+    task = await shop.answer(await shop.open("do checkout:now"))
+    assert (shop.payments, is_flagged(task)) == (["tea"], False)

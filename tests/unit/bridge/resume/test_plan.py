@@ -258,7 +258,7 @@ def test_locks_and_temporary_copies_go_with_a_file():
     assert not any(
         bookkeeping.covers_file(["/d/log"], f"/d/{name}") for name in ("catalog", "logs", "temperature")
     )
-    names = ["/.app/s/index.json", "/.app/s/work/ledger", "/.app/ledger"]
+    names = ["/.app/s/index.json", "/.app/s/files/ledger", "/.app/ledger"]
     assert bookkeeping.indexes(["/.app/s/log.json", "/d/log.json"], [*names, "/d/ledger"]) == {names[0]}
 
 

@@ -393,3 +393,12 @@ def test_a_result_without_a_value_of_a_skipped_round_shows_lost_memory(now, is_l
     assert not requests.places.lacks_memory(request(TEA))
     take(requests, request(TEA))
     assert requests.places.lacks_memory(request(TEA, jam, result(jam, now))) == is_lost
+
+
+def test_a_side_call_is_extra_only_beside_a_tool_loop_and_without_a_recording_of_its_kind():
+    journal, title = Journal(), request(TEA, tools=(), system="Write a title.")
+    assert not journal.requests().places.is_extra(title)
+    journal.loop(DONE)
+    assert [journal.requests().places.is_extra(asked) for asked in (title, request(TEA))] == [True, False]
+    journal.ask(body(TEA, tools=(), system="Sum up."), said("Tea"))
+    assert not journal.requests().places.is_extra(title)
