@@ -27,6 +27,9 @@ _PLAIN: Final = re.compile(r"[A-Za-z0-9 ,.:;!?_-]+")
 _TEXT_MIN, _TEXT_MAX, _ID_MIN = 12, 200, 8
 _ID_TAIL: Final = 12
 _OF_PROCESS: Final = re.compile(r".*[./](?:lock|lck|pid)")
+LEASE_MARKS: Final = (["heartbeat_at"], ["last_heartbeat"])
+"""A row with the time of a heartbeat is a process's lock on a job."""
+_OF_LOCKS: Final = re.compile(r"[#_](?:lock|lease|heartbeat)s?\Z")
 _TEMPORARY: Final = re.compile(r"\A\.?tmp\w*\Z|\.te?mp\b")
 _WRITES: Final = re.compile(r"(?i)\b(?:insert|update|delete|replace|merge)\b")
 _INSERTS: Final = re.compile(r"(?i)\s*insert\b")
@@ -98,7 +101,7 @@ def indexes(places: Collection[str], written: Iterable[str]) -> set[str]:
 def covers_database(places: Collection[str], target: str, own_writes: Iterable[str]) -> bool:
     """Returns whether the unrecorded use of a database is bookkeeping, as with a loop that saves messages."""
     tables = [place for place in own_writes if place.rpartition("#")[0] == target]
-    return bool(tables) and all(table in places for table in tables)
+    return bool(tables) and all(table in places or _OF_LOCKS.search(table) for table in tables)
 
 
 def covers_file(places: Collection[str], path: str) -> bool:

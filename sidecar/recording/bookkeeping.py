@@ -104,7 +104,7 @@ class Bookkeeping:
         found = await self.known(writes)
         found |= {place for journal, _ in runs if journal.ledger for place in journal.ledger.books & writes.keys()}
         if unknown := writes.keys() - found:
-            marks = [mark for _, run_marks in runs for mark in run_marks.current()]
+            marks = [*bookkeeping.LEASE_MARKS, *(mark for _, run_marks in runs for mark in run_marks.current())]
             shown = {place for place in unknown if is_evident or bookkeeping.has_mark(writes[place], marks)}
             await self._learn(shown)
             found |= shown

@@ -180,6 +180,8 @@ def turn(context, message):
         if sql("SELECT status FROM jobs WHERE id = ?", job):
             return "This message is a duplicate."
         sql("INSERT INTO jobs VALUES (?, ?, 'running')", job, context)
+    if "lease" in TRAITS:
+        sql("INSERT INTO jobs VALUES (?, ?, ?)", job, context, json.dumps({"heartbeat_at": 1, "by": os.getpid()}))
     if "credits" in TRAITS:
         sql("UPDATE credits SET n = n - 1")
     if "credits" in TRAITS and "no order" not in TRAITS:

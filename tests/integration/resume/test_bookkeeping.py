@@ -116,7 +116,9 @@ async def test_a_history_that_all_conversations_share_is_given_back(shop):
     assert (shop.mails, shop.payments, len(shop.calls)) == (["anne", "bobby", "eve"], ["5", "6", "7"], 11)
 
 
-@pytest.mark.parametrize("trait", matrix(["saver", "checkpoints", "lock", "queue"], ci=["saver", "queue"]))
+@pytest.mark.parametrize(
+    "trait", matrix(["saver", "checkpoints", "lock", "lease", "queue"], ci=["saver", "queue"])
+)
 async def test_other_bookkeeping_needs_no_review_with_two_conversations(shop, trait):
     await shop.begin("sqlite", trait)
     for name in ("anne", "bobby"):

@@ -282,7 +282,9 @@ def test_a_round_without_a_tool_call_is_skipped_only_if_a_stop_sequence_may_have
     assert (plan.skipped, plan.review and plan.review["cause"]) == ((calls[:1], None) if members else ((), "cut"))
 
 
-@pytest.mark.parametrize(("tables", "is_cut"), [([MESSAGES], False), ([MESSAGES, ORDERS], True), ([], True)])
+@pytest.mark.parametrize(
+    ("tables", "is_cut"), [([MESSAGES, "sql:/app.db#job_leases"], False), ([MESSAGES, ORDERS], True), ([], True)]
+)
 def test_a_background_loop_is_bookkeeping_if_all_its_tables_are(tables, is_cut):
     journal = Journal()
     journal.loop(called("add"))
