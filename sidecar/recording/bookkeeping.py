@@ -59,7 +59,7 @@ class RunMarks:
 
     def current(self) -> list[Mark]:
         """Returns the marks of the answers so far, and of the client's last message."""
-        message = object_at(self._run.messages()[-1])
+        message = object_at(next(reversed(self._run.messages()), None))
         for read in [*self._unread]:
             if (reply := read()) is not None:
                 self._unread.remove(read)

@@ -88,7 +88,7 @@ class Journal:
         self._world, self.log, self.lost = world, [], asyncio.Event()
         self.handoff = SimpleNamespace(
             tip=SimpleNamespace(seq=0), calls=None, state=State.RUNNING, cancel=None, terminal=None, fork={},
-            output=0, fence=NO_FENCE, attempts=0, coverage=Coverage(),
+            cut=0, output=0, fence=NO_FENCE, attempts=0, coverage=Coverage(),
         )  # fmt: skip
 
     def append(self, kind, body):
@@ -108,6 +108,12 @@ class Journal:
         return not self.lost.is_set()
 
     written = may_act
+
+    async def get_value(self, _name):
+        return None
+
+    async def put_value(self, _name, _value):
+        """Nothing outlives a task here."""
 
     async def entries(self, _task, after, limit, *_):
         await asyncio.sleep(0.002)
@@ -186,14 +192,15 @@ class World:
     def _recorder(self):
         observer = SimpleNamespace(count=lambda *_, **__: None)
         env = SimpleNamespace(config=config(), clock=self, observer=observer, may_repeat=lambda _: True)
-        env.agent_side = AgentSideClient()
+        env.agent_side, env.is_supervised = AgentSideClient(), False
+        env.compares_prompts, env.attempts_left = lambda _: False, lambda _: 1  # no run starts again as a resume
         attribution = SimpleNamespace(
             origin_of=self.origin_of, at_work=lambda *_: nullcontext(), note_refusal=lambda _: asyncio.sleep(0),
             old_session=lambda *_: "", runs_of=lambda _: [self.run], with_token=self.with_token,
             is_over=lambda _: asyncio.sleep(0), foreign=NoForeignRequests(),
             note_late_use=lambda _: asyncio.sleep(0), note_refused_effect=lambda *_: asyncio.sleep(0),
             rehearsals_to_await=lambda *_: None, active=lambda _: self.run, functions={},
-            tasks_of=lambda _: [TASK], is_open=lambda _: asyncio.sleep(0, True),
+            tasks_of=lambda _: [TASK], is_open=lambda _: asyncio.sleep(0, True), agent=None, store=None,
         )  # fmt: skip
         self.steps = StepDrivers(env, self.journal, self)
 
