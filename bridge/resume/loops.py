@@ -151,7 +151,7 @@ class TaskLoops:
             self._is_asking = True
         elif kind is Kind.DISPATCHED or (kind is Kind.INPUT and self._is_asking):
             self._is_asking = False
-            message = object_at(body["message"] if kind is Kind.INPUT else message_of(dict(body)))
+            message = object_at(body.get("message") if kind is Kind.INPUT else message_of(dict(body)))
             texts = (str(object_at(part).get("text") or "").strip() for part in message.get("parts") or ())
             self.messages.append(max(texts, key=len, default=""))
         elif kind is Kind.STEP and "state" in body:  # the agent resumes from its own checkpoint
