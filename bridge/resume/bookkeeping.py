@@ -68,12 +68,12 @@ def place_of(target: str, name: str) -> str:
 
 def writes_of(target: str, tables: Sequence[str], statements: Sequence[str], values: Sequence[object]) -> Json:
     """Returns, by place, the text that a transaction writes there."""
-    written = dict.fromkeys(tables, "")
+    written: dict[str, list[str]] = {table: [] for table in tables}
     for statement, value in zip(statements, values, strict=False):
         words = re.findall(r"\w+", statement.lower()) if _WRITES.search(statement) else []
         if table := next((word for word in words if word in written), ""):
-            written[table] += str(value)
-    return {place_of(target, table): text for table, text in written.items()}
+            written[table].append(str(value))
+    return {place_of(target, table): "".join(texts) for table, texts in written.items()}
 
 
 def inserted_by(target: str, tables: Sequence[str], statements: Sequence[str]) -> list[str]:

@@ -99,11 +99,13 @@ class RedisCall(FunctionCall):
         """See ``StepDrivers.judge_write``. A job for the agent's own queue is bookkeeping."""
         if not call.effect.guarded:
             return {}, False
-        writes: dict[str, str] = {}
+        texts: dict[str, list[str]] = {}
         for command in self._asked["commands"]:
-            for key in redis.written_keys([command], self._server.table):
-                place = place_of(call.target, digest(str(key)))
-                writes[place] = writes.get(place, "") + str(command)
+            keys = [*redis.written_keys([command], self._server.table)]
+            text = str(command) if len(keys) == 1 else ""  # otherwise any of them may get its evidence
+            for key in keys:
+                texts.setdefault(place_of(call.target, digest(str(key))), []).append(text)
+        writes = {place: "".join(parts) for place, parts in texts.items()}
         runs = self._recorder.runs_of(self._token.removesuffix("?"))
         return await self._recorder.steps.judge_write(runs, writes, is_evident=bool(self._asked.get("queue")))
 
