@@ -399,7 +399,7 @@ class TaskWork:
     def _withheld(
         self, rounds: Sequence[_Round], skipped: Sequence[_Round], dropped: Collection[int], books: Sequence[int]
     ) -> tuple[set[int], set[int]]:
-        """Returns the entries that are drawn anew, and those of the skipped rounds.
+        """Returns the entries whose values are not replayed, and those of the skipped rounds.
 
         A replayed id must never meet a live store. So beside one, only a replayed effect keeps its draws.
         """

@@ -23,7 +23,7 @@ class Tool(NamedTuple):
 
     Attributes:
         name: the end of its name, since applications put an MCP server's name before it.
-        arguments: returns them for the shop's URL, an item, and a note that is worded anew for each call.
+        arguments: returns them for the shop's URL, an item, and a note whose wording differs in each call.
     """
 
     name: str
