@@ -145,7 +145,9 @@ class RunRequests:
         for task in [*self._earlier, self.task] if is_rerun else self._earlier:
             for loop in task.loops:
                 is_current = task is self.task and loop.turn == turn
-                request = splices.mended(request, loop, task.skipped, is_current=is_current)
+                is_exact = is_current and bool(self.places.given(loop)) and loop not in self._given
+                if not is_exact:
+                    request = splices.mended(request, loop, task.skipped, is_current=is_current)
             for message in task.messages:
                 request = splices.without_doubled_message(request, message)
         for lost in reversed(self._losses):

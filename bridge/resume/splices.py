@@ -15,7 +15,7 @@ from itertools import pairwise, takewhile
 from typing import Final
 
 from bridge.jsontext import Json, object_at
-from bridge.resume.loops import Loop, is_same_agent
+from bridge.resume.loops import Loop, has_words_of, is_same_agent
 from bridge.resume.transcript import (
     ASSISTANT,
     PREFIX_MEMBERS,
@@ -188,14 +188,16 @@ def mended(request: Transcript, loop: Loop, skipped: Collection[int], *, is_curr
 def _without_debris(items: Sequence[Item], loop: Loop, *, is_current: bool) -> list[Item]:
     """Removes each try of the turn before its last. A try reaches from one copy of the message to the next."""
     message, items = loop.message, [*items]
-    own_turn = rounds_of(loop.checkpoint.items)
-    if any(sum(item.quotes(message) for item in group) > 1 for group in own_turn):
-        return items  # the agent quotes each message twice
+    own_turn = rounds_of(loop.checkpoint.items)[-len(loop.calls) :]
+    if sum(item.quotes(message) for group in own_turn for item in group) > 1:
+        return items  # an unbroken turn has several copies too
     copies = [at for at, item in enumerate(items) if item.quotes(message)]
     for start, end in reversed([*pairwise(copies)]):
         after = next((at for at in range(end + 1, len(items)) if items[at].quotes(message)), len(items))
         is_open = is_current and after == len(items)
-        if _is_debris(items[start + 1 : end], items[end + 1 : after], loop, is_open=is_open):
+        tried, is_same = items[start + 1 : end], has_words_of(items[start].text, items[end].text)
+        is_next_stage = not is_same and any(map(Reply(loop.final_text).is_in, tried))
+        if not is_next_stage and _is_debris(tried, items[end + 1 : after], loop, is_open=is_open):
             # The first copy is the one that an unbroken run has. The last may have this request's additions.
             kept = items[end] if is_open and not items[end].results else items[start]
             items[start : end + 1] = [kept]

@@ -209,8 +209,10 @@ def test_writers_are_found_by_their_files_and_by_their_runs_token(tmp_path):
     with (
         (tmp_path / "read").open(),
         (tmp_path / "written").open("w"),
-        subprocess.Popen(["cat"], stdin=subprocess.PIPE, env=env) as program,
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=env, bufsize=0) as program,
     ):
+        program.stdin.write(b".")
+        program.stdout.read(1)  # until its exec has ended, /proc shows no environment
         assert writers.open_for_writing(tmp_path) == {"written": os.getpid()}
         assert writers.leftovers(tmp_path, None, {"token-of-this-test"}) == [program.pid]
 

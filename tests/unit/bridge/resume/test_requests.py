@@ -321,6 +321,25 @@ def test_another_api_and_a_message_that_is_always_quoted_twice_are_left_alone():
         assert sent(later, asked) is asked
 
 
+def test_a_turn_whose_later_prompts_quote_the_message_keeps_all_its_answers():
+    journal, plan, summary = Journal(), [user("plan tea"), said("a plan")], [user("sum up tea"), DONE]
+    journal.ask(body(plan[0], tools=()), plan[1])
+    journal.ask(body(*plan, summary[0], tools=()), DONE)
+    asked = request(*plan, *summary, MORE, tools=())
+    assert sent(Journal("more").requests(earlier=[journal.loops]), asked) is asked
+
+
+@pytest.mark.parametrize(("match", "prompt"), [(Match.EXACT, TEA), (Match.PLACE, user("Check the tea"))])
+def test_the_next_stage_of_a_turn_keeps_the_stage_before_it(match, prompt):
+    journal = Journal()
+    journal.loop(A, DONE)
+    requests = journal.requests()
+    take(requests, request(TEA), match)
+    take(requests, request(TEA, *rounds(A)), match)
+    asked = request(TEA, *rounds(A), DONE, prompt, said("on it"), MORE, tools=("check",))
+    assert sent(requests, asked).body == asked.body
+
+
 def test_a_turn_that_was_killed_before_its_first_call_has_its_message_once():
     assert items(sent(Journal().requests(), request(TEA, DONE, TEA, TEA))) == [TEA, DONE, TEA]
 
