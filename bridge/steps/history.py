@@ -72,8 +72,10 @@ class History:
         last_act: the position of the last step or output before this run. Nothing has used a later read.
         last_asked: the newest recording of an earlier run that this run has taken, or None.
         last_ms: the wall-clock time of the last entry of an earlier run's steps.
+        input_ms: that of the client's last answer.
         resumes: the run resumes; see ``bridge.resume.plan``.
         dropped: the steps that a resume has left out.
+        left_out: their recordings.
     """
 
     def __init__(self, run: int, *, is_complete: bool = False) -> None:
@@ -88,11 +90,12 @@ class History:
         self.varying: set[str] = set()
         self.starts = Starts()
         self.targets: set[str] = set()
-        self.is_overruled, self.last_ms = False, 0
+        self.is_overruled, self.last_ms, self.input_ms = False, 0, 0
         self.before_question = self._last_made = 0
         self.last_act, self._acted_at = inf, 0
         self.last_asked: Recording | None = None
         self.resumes, self.dropped = False, set[int]()
+        self.left_out: list[Recording] = []
         self._placed: dict[str, int] = {}  # see ``place``: the recordings by key
         self._drawn: dict[int, tuple[Json, Json]] = {}  # by call, what it has added to ``ids`` and ``server_ids``
         self._contexts: set[str] = set()  # that children are known to have
@@ -168,7 +171,7 @@ class History:
             self._open = OrderedDict((call, each) for call, each in self._open.items() if call < self._bound_at)
         elif kind is Kind.INPUT:
             self._inputs.append(position)
-            self._turn_ms = None
+            self._turn_ms, self.input_ms = None, at
         elif kind is Kind.BOUND and body.get("fresh"):
             self._last_input, self._turn_ms = max(self._inputs, default=0), None
             self._last_made, self._bound_at = 0, position
@@ -186,8 +189,7 @@ class History:
     def _apply_resume(self, plan: Mapping[str, Any]) -> None:
         self.resumes |= "review" not in plan
         self.dropped.update(plan.get("dropped", ()))
-        for call in plan.get("dropped", ()):
-            self._open.pop(call, None)
+        self.left_out += [self._open.pop(call) for call in plan.get("dropped", ()) if call in self._open]
         for side_call in filter(None, map(self._open.get, plan.get("waived", ()))):
             side_call.is_late = True
         withheld, names = {*plan.get("withheld", ())}, plan.get("renumbered", {})

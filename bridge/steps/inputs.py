@@ -74,6 +74,7 @@ class Request:
         own: its recording, once it is sent.
         escalates: see ``Escalating``.
         hold: the reason for which it is going to be held, or "".
+        objection: the first of ``Facts`` that it has met. That stands, however long the request waits.
         in_doubt: an earlier try may have happened, so a failure of this one proves nothing.
         hides_try: the run knows nothing of that try.
         in_own_session: it is sent in the run's own session, because the earlier run's is lost.
@@ -97,6 +98,7 @@ class Request:
     answers: int | None = None
     until_ms: int = 0
     replaced_ids: list[str] = field(default_factory=list)
+    objection: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -393,7 +393,8 @@ class Machine:
 
     def _objection(self, request: Request, facts: Facts) -> str:
         is_exempt = self._is_decided(request) or self.history.is_allowed() or not request.step.effect.guarded
-        return "" if is_exempt else facts.objection
+        request.objection = request.objection or facts.objection
+        return "" if is_exempt else request.objection
 
     def _is_decided(self, request: Request) -> bool:
         history, earlier = self.history, request.earlier

@@ -17,10 +17,11 @@ from bridge.steps.deploys import Deploys
 from bridge.steps.history import History
 from bridge.steps.kinds.lost_writes import ChangeCounter
 from bridge.steps.kinds.model import new_frames
-from bridge.steps.kinds.redis import LAPSED_LOCK, Locks
+from bridge.steps.kinds.redis import MOVED, WrittenKeys
 from bridge.steps.kinds.secret import ProcessSecrets
 from bridge.steps.machine import TURN_END, Machine
 from bridge.steps.model import Outcome, Step
+from bridge.steps.records import Recording
 from sidecar.errors import StoreError
 from sidecar.ports import Sealer
 from sidecar.recording.bookkeeping import note
@@ -33,7 +34,7 @@ from sidecar.runtime.environment import Environment
 from sidecar.util.caches import BoundedDict
 
 RELOAD_S = 0.5
-RUNS_KEPT = 10_000
+RUNS_KEPT, ANSWERS_KEPT = 10_000, 4
 HANG_UP_TURNS = 8
 """More turns of the event loop than lie between a closed connection and its reader noting it."""
 
@@ -50,7 +51,8 @@ class StepDriver:
         last_uses: by such a value, the position of the last answer that uses it. None until it is needed.
         transactions: the run's ``RunTransactions``, once it has used a database.
         redis_servers: its ``kinds.redis.Server`` for each target.
-        locks: those in Redis that it has been given from recordings.
+        redis_keys: for each of those, the keys that earlier runs have written.
+        answers: its last model calls, each with a function that returns the answer's type and content so far.
         resume: its place in the task's loops.
         books: knows the application's bookkeeping.
     """
@@ -67,7 +69,8 @@ class StepDriver:
         self.last_uses: dict[str, int] | None = None
         self.transactions: object = None
         self.redis_servers: dict[str, object] = {}
-        self.locks = Locks()
+        self.redis_keys: dict[str, WrittenKeys] = {}
+        self.answers = deque[tuple[Recording, Callable[[], tuple[str, bytes]]]](maxlen=ANSWERS_KEPT)
         self._pending: dict[on.Request, PendingStep] = {}
         self._timer: asyncio.TimerHandle | None = None
 
@@ -83,7 +86,7 @@ class StepDriver:
             on.Policy(options.on_divergence, options.max_tokens, sends), ledger.tokens if ledger else 0,
             is_halting=run.halting or run.detached.is_set(),
             owes_question=run.continues_others and turn.answers is not None, from_turn=turn.is_first,
-            objection=LAPSED_LOCK if self.locks.has_lapsed(wall_ms) else "",
+            objection=MOVED if any(keys.has_expired(wall_ms) for keys in self.redis_keys.values()) else "",
         )  # fmt: skip
 
     @property

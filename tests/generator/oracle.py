@@ -14,6 +14,7 @@ import shutil
 from collections import Counter, defaultdict
 
 from bridge.advice import COLLIDES, OWN_QUEUE
+from bridge.steps.kinds.redis import MOVED
 from tests.generator.keys import KEY, STEPS
 from tests.generator.programs import LONG_WAIT_S, REDIS, WORDS, uses
 
@@ -308,7 +309,7 @@ def doubted_words(trial, task, review, requests):
             is_allowed = trial.kills and any(map(UNAWAITED_CODER.search, trial.words))
         elif reason == "unknown_effect":
             is_allowed = trial.questions[task.at, reason] < doubts.total()
-        elif reason == "diverged" and "may have restarted" in mark.get("use", ""):
+        elif reason == "diverged" and mark.get("use") == MOVED:
             is_allowed = any(own[at]["do"] == "lock" for kill in trial.kills for at in kill.open if at in own)
         elif (
             reason == "diverged" and [each["do"] for each in words] == ["pay_pid"] and not _is_crowded(trial, task)

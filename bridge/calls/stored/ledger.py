@@ -137,12 +137,13 @@ BRANCH_FORMAT: Final = 11
 
 Also that of a task with an effect that format 10 takes for harmless, and would send again.
 """
-REDIS_FORMAT: Final = 11
-"""The format of a task with a recorded Redis command. A reader of format 10 would send it again."""
 NODE_SQLITE_FORMAT: Final = 11
 """The format of a task whose Node agent has a recorded SQLite file. Format 10's hook would repeat its writes."""
 RESUME_FORMAT: Final = 12
-"""The format of a task that resumes, or whose requests are spliced. Format 11 would repeat the skipped rounds."""
+"""The format of a task that resumes, or whose requests are spliced. Format 11 would repeat the skipped rounds.
+
+Also that of a task with a Redis step. Format 11 cannot read the states of its keys.
+"""
 NEWEST_FORMAT: Final = 12
 """A task with a higher format is left to newer sidecars. The last release knows the formats up to 11."""
 

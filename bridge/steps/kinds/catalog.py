@@ -7,7 +7,7 @@ from typing import Final, NamedTuple, Protocol
 
 from bridge.advice import CREDENTIALS, ENVIRONMENT, SERVER_ARGUMENTS
 from bridge.calls.identity.keys import Call
-from bridge.calls.stored.ledger import COMMANDS_FORMAT, REDIS_FORMAT, STORES_FORMAT
+from bridge.calls.stored.ledger import COMMANDS_FORMAT, RESUME_FORMAT, STORES_FORMAT
 from bridge.jsontext import Json
 from bridge.step_kinds import StepKind
 from bridge.steps.kinds import child, command, function, http, mcp, model, transaction
@@ -64,7 +64,7 @@ KINDS: Final = {
     StepKind.COMMAND: Row(command, COMMANDS_FORMAT, ENVIRONMENT),
     StepKind.SQL: Row(transaction, STORES_FORMAT, in_words=transaction.in_words),
     StepKind.MAIL: Row(http, STORES_FORMAT),
-    StepKind.REDIS: Row(http, REDIS_FORMAT),
+    StepKind.REDIS: Row(http, RESUME_FORMAT),
     StepKind.CONNECTION: Row(http),
 }
 

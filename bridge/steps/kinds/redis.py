@@ -4,18 +4,18 @@ A command is a list of arguments. An argument, or a string in a reply, is a text
 no UTF-8. An error in a reply is ``{error}``, with the server's line. Other types of replies are the hook's affair.
 
 An outcome has the ``replies``, or ``failed`` if the connection broke, with ``refused`` if nothing was done.
-That of a write also has the ``server``'s run id, and the ``keys`` as the write has left them. So a re-run can
-tell whether the server still has a write, and a lock its token. It has ``queue`` if the agent's own process takes
-its jobs from one of those keys.
+That of a write also has its ``db``, the ``server``'s run id, and the ``keys`` as the write has left them. So a
+re-run can tell whether Redis has moved; see ``WrittenKeys``. It has ``job`` if it adds a job for a worker, and
+``queue`` if the agent's own process takes its jobs from one of those keys.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from hashlib import sha1
-from itertools import islice, pairwise
+from itertools import accumulate, islice, pairwise
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity import keys
@@ -28,11 +28,10 @@ Command = Sequence[Any]
 
 IN_DOUBT, NOT_DONE = 500, 503
 """The statuses of the outcomes that are no answers; see ``kinds.http``."""
-KEYS_MAX: Final = 64
+KEYS_MAX: Final = 1000
 """How many keys of one write are noted."""
-LOST_WRITE: Final = "Redis may have restarted, and lost what an earlier run wrote"
+MOVED: Final = "a key that an earlier run wrote in Redis has expired or changed, or may have been lost"
 LATER_WRITE: Final = "a read that has no recording would see a write which this run has yet to repeat"
-LAPSED_LOCK: Final = "a lock that an earlier run took in Redis no longer holds its token, so others may hold it"
 
 _FRAMING: Final = ("MULTI", "EXEC")
 _SCRIPTS: Final = {"EVAL": "EVALSHA", "EVAL_RO": "EVALSHA_RO"}
@@ -41,23 +40,30 @@ _WITH_PASSWORDS: Final = ("ACL", "AUTH", "CONFIG", "HELLO", "MIGRATE", "SENTINEL
 _TURNED_AWAY: Final = ("NOSCRIPT", "MOVED", "ASK", "TRYAGAIN", "LOADING")
 """A client hides these errors by trying again. Another process may not meet them."""
 _OF_MANY_KEYS: Final = re.compile(r"KEYS|SCAN|RANDOMKEY|DBSIZE|FT\..*")
-_TOKEN_LENGTH_MIN: Final = 16
 _NAMES_SHOWN, _NAME_LENGTH_MAX = 4, 200
-_FIELDS_MAX: Final = 32
+_FIELDS_MAX, _TOKENS_MAX = 32, 500
 _UNDESCRIBED: Final = "?"
-_FAR_FUTURE_MS: Final = 2**53
-_BY_ONE: Final = ["INCRBY", "1"]
-_APPENDING: Final = re.compile(r"[LR]PUSHX?|SADD|XADD|INCR|P?EXPIRE(AT)?")
+_TOKEN_MEMBERS: Final = ("text", "content", "delta", "response", "thinking", "reasoning_content")
+_NO_TOKENS: Final = re.compile(r"\.done|\.completed|arguments")
+"""The types of the events that repeat an answer, or hold a tool call."""
+_A2A_UPDATE: Final = re.compile(r'"artifact(-update|Update)"|"state": ?"(working|TASK_STATE_WORKING)"')
+_TRENDS: Final = {
+    **dict.fromkeys(("INCR", "INCRBY", "LPUSH", "RPUSH", "SADD", "XADD", "ZADD"), 1),
+    **dict.fromkeys(("DECR", "DECRBY", "DEL", "UNLINK"), -1),
+}
 _PROBE: Final = """
+if ARGV[1] then redis.call('SELECT', ARGV[1]) end
 local function ask(name, ...) return redis.call(name, KEYS[1], ...) end
-local kind, size, content = ask('TYPE').ok, 0, nil
+local function digest(text) return redis.sha1hex(text):sub(1, 16) end
+local kind, size, content, ends = ask('TYPE').ok, 0, nil, {}
 if kind == 'none' then return {} end
 local counting = ({list = 'LLEN', hash = 'HLEN', set = 'SCARD', zset = 'ZCARD', stream = 'XLEN'})[kind]
 if counting then size = ask(counting) end
-if kind == 'string' and ask('STRLEN') <= 65536 then
+if kind == 'list' then ends = {digest(ask('LINDEX', 0)), digest(ask('LINDEX', -1))} end
+if kind == 'string' and ask('STRLEN') <= 1048576 then
   content = {ask('GET')}
-  if #content[1] < 16 and content[1]:match('^%d+$') then size = tonumber(content[1]) end
-elseif size <= 32 then
+  if #content[1] < 16 and content[1]:match('^%-?%d+$') then kind, size = 'counter', tonumber(content[1]) end
+elseif size <= (kind == 'list' and 32 or 256) then
   if kind == 'list' then content = ask('LRANGE', 0, -1) end
   if kind == 'zset' then content = ask('ZRANGE', 0, -1, 'WITHSCORES') end
   if kind == 'set' then content = ask('SMEMBERS') end
@@ -67,9 +73,10 @@ elseif size <= 32 then
   end
   if kind == 'hash' or kind == 'set' then table.sort(content) end
 end
-return {ask('PTTL'), size, content and redis.sha1hex(table.concat(content, ' ')) or '?'}
+local deadline = tonumber(redis.pcall('PEXPIRETIME', KEYS[1])) or 0
+return {ask('PTTL'), size, content and digest(table.concat(content, ' ')) or '?', deadline, kind, ends}
 """
-"""Describes a key, and changes nothing. Only a small value gets a digest. The size of a counter is its value."""
+"""Describes a key, and changes nothing; see ``KeyState``. A script's ``SELECT`` ends with the script."""
 
 
 def name_of(command: Command) -> str:
@@ -108,15 +115,24 @@ class CommandTable:
         is_plain = self._row(command) is _items(self._rows.get(name_of(command)))
         return is_plain and self.is_read(command) and not name_of(command).startswith("XREAD")
 
-    def keys_of(self, command: Command) -> list[str]:
-        """Returns the keys that a command may write, as far as they are texts and have fixed places."""
-        row, found = self._row(command), list[Any]()
+    def key_questions(self, commands: Iterable[Command]) -> list[Command]:
+        """Returns the commands that ask for the keys of those writes whose keys have no fixed places."""
+        return [["COMMAND", "GETKEYS", *command] for command in commands if self._keys_of(command) is None]
+
+    def keys_of(self, commands: Iterable[Command], replies: Iterable[object]) -> list[Sequence[Any]]:
+        """Returns the keys that each command may write, given the replies to ``key_questions``."""
+        told = map(_items, replies)
+        return [next(told, ()) if keys is None else keys for keys in map(self._keys_of, commands)]
+
+    def _keys_of(self, command: Command) -> Sequence[Any] | None:
         if name_of(command) in _WITH_KEY_COUNT and command[2:] and str(command[2]).isdecimal():
-            found = [*command[3 : 3 + int(command[2])]]
-        elif row[5:] and row[3] > 0 and not self.is_read(command):
-            first, last, step = row[3:6]
-            found = [*command[first : (last + 1) or None : step]]
-        return [each for each in found if isinstance(each, str)]
+            return command[3 : 3 + int(command[2])]
+        if self.is_read(command) or not (row := self._row(command))[5:]:
+            return ()
+        if "movablekeys" in _items(row[2]):
+            return None
+        first, last, step = row[3:6]
+        return command[first : (last + 1) or None : step] if first > 0 else ()
 
 
 def _items(reply: object) -> Sequence[Any]:
@@ -205,6 +221,56 @@ def aborted(commands: Sequence[Command]) -> list[Any]:
     return ["OK", *["QUEUED"] * (len(commands) - 2), None]
 
 
+# --- messages ---------------------------------------------------------------------------------------------------
+
+
+def is_message(command: Command) -> bool:
+    """Returns whether a command publishes a message."""
+    return name_of(command) in ("PUBLISH", "SPUBLISH") and len(command) == 3
+
+
+class Channels:
+    """Tells the progress that one run publishes from its effects.
+
+    Attributes:
+        of_tokens: the channels that have got two successive parts of a model's stream.
+    """
+
+    def __init__(self) -> None:
+        self.of_tokens: set[str] = set()
+        self._begun: dict[str, str] = {}  # by channel, the beginning of a stream that it has got
+
+    def is_progress(self, channel: str, message: str, answers: Iterable[tuple[Sequence[object], bool]]) -> bool:
+        """Judges a message, given the events of the model's last answers, each with whether it has ended."""
+        body, begun = keys.parsed_body(message.encode(errors="replace"), ""), self._begun.get(channel, "")
+        texts, is_event = {message, *_texts_in(body)} - {""}, False
+        for events, has_ended in answers:
+            is_event |= len(events) > 1 and body in events
+            for beginnings in _beginnings(events):
+                is_next = bool(begun) and any(begun + text in beginnings for text in texts)
+                # A whole answer may be the task's result, and so an effect.
+                found = max(texts.intersection(beginnings[:-1] if has_ended else beginnings), default="")
+                if is_next or (begun and found != begun and found.startswith(begun)):
+                    self.of_tokens.add(channel)
+                if is_next or found:
+                    self._begun[channel] = found
+                    return True
+        is_named = "progress" in channel.lower()
+        return is_event or is_named or channel in self.of_tokens or bool(_A2A_UPDATE.search(message))
+
+
+def _beginnings(events: Sequence[object]) -> list[list[str]]:
+    """Returns, for the text and for the reasoning of a stream, how each reads after every token."""
+    tokens: dict[str, list[str]] = {}
+    pending = [event for event in events if not _NO_TOKENS.search(str(object_at(event).get("type")))]
+    for value in pending:  # it grows by the values inside
+        for name, inner in object_at(value).items():
+            if name in _TOKEN_MEMBERS and inner and isinstance(inner, str):
+                tokens.setdefault(name, []).append(inner)
+            pending += inner if isinstance(inner, list) else [inner]
+    return [[*accumulate(parts[:_TOKENS_MAX])] for parts in tokens.values()]
+
+
 # --- the keys that a task has written ---------------------------------------------------------------------------
 
 SERVER_QUESTION: Final = ("INFO", "server")
@@ -217,134 +283,180 @@ def run_id(reply: object) -> str:
 
 
 class KeyState(NamedTuple):
-    """A key at one moment.
+    """A key at one moment. Release 0.6.0 has stored only the first four members.
 
     Attributes:
-        expires_ms: a wall-clock time, or 0.
+        expires_ms: a time on the sidecar's clock, or 0.
+        size: the number of its items, or the value of a counter.
         digest: "" if the key is missing, and ``_UNDESCRIBED`` if its value is too large or of another type.
-        only_grew: the task has only added to it, so a larger size shows that nothing is lost.
+        trend: 1 if the task has only added to it, -1 if it has only taken away, None for neither, 0 otherwise.
+        deadline: its expiry on the server's clock, -1 if it has none, or 0 if the server does not tell.
+        kind: its type, or "counter".
+        ends: the digests of a list's first and last items.
     """
 
     expires_ms: int = 0
     size: int = 0
     digest: str = ""
-    only_grew: bool = False
+    trend: int | None = None
+    deadline: int = 0
+    kind: str = ""
+    ends: Sequence[str] = ()
 
-    def is_kept_in(self, now: KeyState | None, wall_ms: int) -> bool:
-        """Returns whether a restarted server has this state, or a later one. ``now`` is None if unknown."""
-        if 0 < self.expires_ms <= wall_ms:
+    def is_kept_in(self, now: KeyState, *, has_restarted: bool) -> bool:
+        """Returns whether a key is still as a write has left it.
+
+        A server that has not restarted has lost nothing. There others may have used a key that the write has
+        removed, or have gone on with a shared counter or collection.
+        """
+        has_same_ends = not self.ends or self.ends == now.ends
+        is_equal = self.size == now.size and self.deadline in (0, now.deadline) and has_same_ends
+        if has_restarted:
+            return is_equal and self.digest == now.digest != _UNDESCRIBED
+        if not (self.digest and now.digest):
+            return not self.digest
+        if is_equal and (self.digest == now.digest or _UNDESCRIBED in (self.digest, now.digest)):
             return True
-        if now is None:
-            return False
-        is_equal = (now.digest, now.size) == (self.digest, self.size)
-        if self.only_grew and self.size:
-            return is_equal or now.size > self.size
-        return is_equal and self.digest != _UNDESCRIBED
+        if self.kind == now.kind == "counter" and self.deadline == now.deadline > 0:
+            return True  # a new key would have another expiry
+        has_kept_end = not self.ends or not {*self.ends}.isdisjoint(now.ends)
+        return has_kept_end and (now.size - self.size) * (self.trend or 0) > 0
 
 
-def written_keys(commands: Iterable[Command], table: CommandTable) -> dict[str, bool]:
-    """Returns the first keys that some commands may write, each with whether they only add to it."""
-    found: dict[str, bool] = {}
-    for command in commands:
-        is_adding = bool(_APPENDING.fullmatch(name_of(command))) or [name_of(command), *command[2:]] == _BY_ONE
-        found |= {key: is_adding and found.get(key, True) for key in table.keys_of(command)}
-    return dict([*found.items()][:KEYS_MAX])
-
-
-def probe(key: str) -> Command:
-    """Returns the command that asks for a key's state."""
-    return ["EVAL", _PROBE, "1", key]
+def probe(key: object, database: str = "") -> Command:
+    """Returns the command that asks for a key's state. ``database`` is "" for the connection's own."""
+    return ["EVAL", _PROBE, "1", key, *filter(None, [database])]
 
 
 def state_of(reply: object, wall_ms: int) -> KeyState | None:
     """Returns the state in the reply to a ``probe``, or None if the server has refused that."""
     if not isinstance(reply, list):
         return None
-    return KeyState(wall_ms + reply[0] if reply[0] >= 0 else 0, reply[1], reply[2][:16]) if reply else KeyState()
+    if not reply:
+        return KeyState()
+    ttl_ms, size, digest, *others = reply
+    return KeyState(wall_ms + ttl_ms if ttl_ms >= 0 else 0, size, digest, None, *others)
 
 
-def states_in(outcome: Mapping[str, Any]) -> dict[str, KeyState]:
-    """Returns the keys of a write's outcome. One that the server did not describe counts as written."""
-    return {
-        key: KeyState(*each) if each else KeyState(digest=_UNDESCRIBED) for key, each in outcome.get("keys", ())
-    }
+def written_keys(commands: Sequence[Command], keys: Sequence[Sequence[Any]]) -> list[tuple[Any, int | None]]:
+    """Returns the first keys that some commands may write, each with its ``trend``."""
+    found: dict[str, tuple[Any, int | None]] = {}
+    for command, own_keys in zip(commands, keys, strict=True):
+        name = name_of(command)
+        sign = -1 if name.endswith("BY") and str(command[-1]).startswith("-") else 1
+        trend = None if "EXPIRE" in name else sign * _TRENDS.get(name, 0)
+        for key in own_keys:
+            found[str(key)] = key, _joined(found.get(str(key), (key, None))[1], trend)
+    return [*found.values()][:KEYS_MAX]
 
 
-def assumed_states(commands: Sequence[Command], table: CommandTable) -> dict[str, KeyState]:
-    """Stands in for ``states_in`` after an operator's word. ``SET NX`` has taken a lock; other writes end one."""
-    states = dict.fromkeys(written_keys(commands, table), KeyState())
-    for each in commands:
-        if name_of(each) == "SET" and each[4:] and _possible_tokens(each):
-            states[str(each[1])] = KeyState(_FAR_FUTURE_MS, 0, _digest(each[2])[:16])
-    return states
+def _joined(earlier: int | None, later: int | None) -> int | None:
+    if earlier is None or later is None:
+        return later if earlier is None else earlier
+    return later if later == earlier else 0
 
 
-def in_doubt(outcomes: Iterable[Mapping[str, Any]], server: str) -> dict[str, KeyState]:
-    """Returns the keys that a task last wrote before the server's restart, from its writes' outcomes in order."""
-    last: dict[str, tuple[str, KeyState]] = {}
-    for each in outcomes:
-        for key, state in states_in(each).items():
-            only_grew = state.only_grew and (key not in last or last[key][1].only_grew)
-            last[key] = each["server"], state._replace(only_grew=only_grew)
-    return {key: state for key, (wrote_to, state) in last.items() if wrote_to != server or not server}
+def has_left_keys_alone(commands: Sequence[Command], replies: Sequence[Any]) -> bool:
+    """Returns whether a step only published, or was a failed try for a lock, whose key is another client's."""
+    name, options = name_of(commands[0]), {str(word).upper() for word in commands[0][3:]}
+    is_try = name == "SETNX" or (name == "SET" and "NX" in options and "GET" not in options)
+    return all(map(is_message, commands)) or (is_try and not any(replies))
+
+
+def adds_job(commands: Iterable[Command]) -> bool:
+    """Returns whether a step adds a job of Celery's or BullMQ's, whose keys are a worker's from then on."""
+    for command in commands:
+        endings = {str(word).rpartition(":")[2] for word in command[3:]}
+        is_bulls = name_of(command) in _WITH_KEY_COUNT and endings >= {"meta", "id", "events"}
+        if is_bulls or (name_of(command) == "LPUSH" and _without_sender(command[-1]) != command[-1]):
+            return True
+    return False
 
 
 def may_see(commands: Iterable[Command], outcomes: Sequence[Mapping[str, Any]]) -> bool:
     """Returns whether some reads may show the writes that have these outcomes."""
-    written = {key for each in outcomes for key in states_in(each)}
+    written = {str(key) for outcome in outcomes for key, _ in outcome["keys"]}
     return any(
         _OF_MANY_KEYS.fullmatch(name_of(command)) or not written.isdisjoint(map(str, command[1:]))
         for command in (commands if outcomes else ())
     )
 
 
-class Locks:
-    """The locks that a re-run believes it holds, because it has been given an earlier run's replies.
+class Written(NamedTuple):
+    """A task's last write to a key. ``state`` is None if the agent died before the server described the key."""
 
-    A lock is an expiring key whose value is an argument of ``SET NX``, of ``SETNX``, or a token given to a script.
+    database: str
+    key: Any
+    server: str
+    state: KeyState | None
+    is_job: bool = False
+
+
+class WrittenKeys:
+    """The keys of one server as earlier runs have left them. A re-run that replays their writes relies on that.
+
+    Args:
+        outcomes: those of the writes, oldest first.
+        alive_ms: the last time at which an earlier run is known to have been at work. It has outlived the keys
+            that had expired by then.
     """
 
-    def __init__(self) -> None:
-        self._tokens: dict[tuple[str, str], str] = {}  # by database and key
-        self._held_until: dict[tuple[str, str], int] = {}
+    def __init__(self, outcomes: Iterable[Mapping[str, Any]], alive_ms: int) -> None:
+        self._keys: dict[tuple[str, str], Written] = {}
+        self._alive_ms, self._delay_ms = alive_ms, 0
+        self._unseen: set[str] = set()  # the run ids of the servers that have a write which no key shows
+        for outcome in outcomes:
+            self._add(outcome)
 
-    def note_replayed(
-        self, database: str, commands: Iterable[Command], states: Mapping[str, KeyState], last_ms: int
-    ) -> list[str]:
-        """Takes a replayed write. Returns the keys that it leaves locked beyond the earlier run's last step."""
-        tokens = {_digest(each)[:16] for command in commands for each in _possible_tokens(command)}
-        self._tokens |= {(database, key): each.digest for key, each in states.items() if each.digest in tokens}
-        locked = []
-        for key, state in states.items():
-            if state.digest != _UNDESCRIBED:  # or else the write may have left a lock in place
-                self._held_until.pop((database, key), None)
-            if self._tokens.get((database, key)) == state.digest and state.expires_ms > last_ms:
-                self._held_until[database, key] = 0
-                locked.append(key)
-        return locked
+    def _add(self, outcome: Mapping[str, Any]) -> None:
+        database, server, is_seen = outcome["db"], outcome["server"], False
+        for key, members in outcome["keys"]:
+            state, earlier = members and KeyState(*members), self._keys.get((database, str(key)))
+            is_seen |= bool(state and (state.digest or state.trend == -1))
+            if state and earlier and earlier.state:
+                state = state._replace(trend=_joined(earlier.state.trend, state.trend))
+            is_job = "job" in outcome or "queue" in outcome
+            self._keys[database, str(key)] = Written(database, key, server, state, is_job)
+        if not is_seen or len(outcome["keys"]) >= KEYS_MAX:
+            self._unseen.add(server)
 
-    def note_found(self, database: str, key: str, state: KeyState | None) -> None:
-        """Takes the present state of a key that ``note_replayed`` has returned."""
-        if state is not None and state.digest == self._tokens[database, key]:
-            self._held_until[database, key] = state.expires_ms
+    def forget(self, database: str, keys: Iterable[object]) -> None:
+        """Leaves out keys that this run has really written."""
+        for key in keys:
+            self._keys.pop((database, str(key)), None)
 
-    def note_written(self, database: str, written: Iterable[str]) -> None:
-        """Takes a live write. It was sent while the locks held, so the run now deals with its keys by itself."""
-        for key in written:
-            self._held_until.pop((database, key), None)
+    def assume(self, database: str, command: Command, keys: Iterable[object], server: str) -> None:
+        """Takes a write that has happened by an operator's word. Only a ``SET`` says what it has left."""
+        self.forget(database, keys)
+        if name_of(command) in ("SET", "SETNX") and command[2:] and isinstance(value := command[2], str):
+            state = KeyState(0, int(value) if re.fullmatch(r"-?[0-9]{1,15}", value) else 0, _digest(value)[:16])
+            self._keys[database, str(command[1])] = Written(database, command[1], server, state)
 
-    def has_lapsed(self, wall_ms: int) -> bool:
-        """Returns whether some lock may have passed to another holder."""
-        return any(each <= wall_ms for each in self._held_until.values())
+    @property
+    def expected(self) -> list[Written]:
+        """The keys to compare."""
+        keys = self._keys.values()
+        return [key for key in keys if not (key.state and 0 < key.state.expires_ms <= self._alive_ms)]
+
+    def has_moved(self, server: str, found: Sequence[KeyState | None], wall_ms: int) -> bool:
+        """Returns whether the server, with this run id and these states of ``expected``, contradicts a replay."""
+        self._delay_ms = wall_ms - self._alive_ms
+        is_kept = all(_is_kept(key, now, server) for key, now in zip(self.expected, found, strict=True))
+        has_unseen_loss = any(not server or wrote_to != server for wrote_to in self._unseen)
+        return not is_kept or has_unseen_loss or self.has_expired(wall_ms)
+
+    def has_expired(self, wall_ms: int) -> bool:
+        """Returns whether a key has expired that a run without the interruption would still have at this point."""
+        states = (key.state for key in self._keys.values() if key.state and not key.is_job)
+        return any(wall_ms - self._delay_ms < state.expires_ms <= wall_ms for state in states)
 
 
-def may_take_lock(commands: Iterable[Command]) -> bool:
-    """Returns whether only the states of their keys can tell that some commands have taken no lock."""
-    return any(map(_possible_tokens, commands))
-
-
-def _possible_tokens(command: Command) -> Collection[Any]:
-    name, words = name_of(command), [str(each).upper() for each in command[3:]]
-    if name == "SETNX" or (name == "SET" and "NX" in words):
-        return command[2:3]
-    return [each for each in command[3:] if name in _WITH_KEY_COUNT and len(each) >= _TOKEN_LENGTH_MIN]
+def _is_kept(written: Written, now: KeyState | None, server: str) -> bool:
+    has_restarted = not server or server != written.server
+    if written.is_job and not has_restarted:
+        return True
+    if now is None:
+        return False
+    if written.state is None:  # a key that expires may be another client's lock by now
+        return not has_restarted and bool(now.digest) and not now.expires_ms
+    return written.state.is_kept_in(now, has_restarted=has_restarted)

@@ -69,12 +69,13 @@ class LoopCall:
         """Notes that the call is given a recorded answer."""
         if self._request is not None and "headers" in (stored := self._step.stored):
             headers = dict(stored["headers"])
-            self._resume.marks.note_answer(
-                lambda: reply_in(
-                    headers.get("content-type", ""),
-                    decompress(content_of(stored), headers.get("content-encoding", "")),
-                )
-            )
+
+            def read() -> tuple[str, bytes]:
+                encoding = headers.get("content-encoding", "")
+                return headers.get("content-type", ""), decompress(content_of(stored), encoding)
+
+            self._resume.marks.note_answer(lambda: reply_in(*read()))
+            self._step.driver.answers.append((recording, read))
             self._note_taken(recording)
 
     def _note_taken(self, recording: Recording) -> None:

@@ -255,6 +255,7 @@ class ModelPerformer(HttpPerformer):
         """See ``Performer.perform``. A command may start while the tool call for it is still streaming."""
         step, exchange = live.step, Exchange(self._shared, live, None, is_of_job=self._is_of_job)
         self._loop.read = lambda: reply_in(*exchange.so_far()) if live.recording.answer_at else None
+        step.driver.answers.append((live.recording, exchange.so_far))
         if _may_order(step):
             step.driver.commands.note_answer(live.recording, exchange.so_far)
         try:

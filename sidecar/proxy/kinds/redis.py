@@ -5,7 +5,7 @@ commands and replies. The frames are like those of ``functions``:
 
 | The agent | The sidecar |
 |---|---|
-| ``c``: the request | ``p``: send it unrecorded; ``e``: a refusal; or one of those below |
+| ``c``: the request | ``p``: send it unrecorded; ``m``: see below; ``e``: a refusal; or one of those below |
 | ``r``: the outcome of ``x`` or ``g`` | ``x``: send these commands of the sidecar's on the same connection |
 | ``i``: it was interrupted after ``g`` | ``g``: send the request's commands |
 | ``k``: it has received ``a`` | ``a``: the recorded outcome; ``d``: committed, with any substitute outcome |
@@ -13,6 +13,8 @@ commands and replies. The frames are like those of ``functions``:
 A request has the ``server`` as the client names it, the ``peer`` that it is connected to, the ``db``, the
 ``commands`` and ``fresh`` values. It has a ``queue`` if the process takes jobs from one of its arguments. Between
 WATCH and EXEC it has ``watched``: the commands and the replies of each step that was replayed since WATCH.
+
+``m`` says that a message's channel gets a model's tokens. The hook sends it, and the run's further ones, itself.
 
 ``g`` is true if commands of these names are always reads. The hook then sends the run's further ones by itself,
 and reports their replies as drawn values; see ``bridge.steps.kinds.value``. So those wait for no commit.
@@ -22,19 +24,21 @@ Each has its commands' first words as ``of``, since the name of a key or a field
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from math import inf
 from typing import Any
 
 from bridge.advice import OWN_QUEUE
+from bridge.calls.content.streams import events_of
 from bridge.calls.identity.keys import Call, CallRules, Effect, is_declared
-from bridge.calls.stored.ledger import DIVERGED, REDIS_FORMAT, CallPhase, content_of
+from bridge.calls.stored.ledger import DIVERGED, RESUME_FORMAT, CallPhase, content_of
 from bridge.jsontext import object_at, write
 from bridge.resume.bookkeeping import place_of
 from bridge.step_kinds import StepKind
 from bridge.steps.kinds import redis
-from bridge.steps.kinds.redis import Command, CommandTable, KeyState
+from bridge.steps.kinds.redis import Channels, Command, CommandTable, KeyState, WrittenKeys
 from bridge.steps.records import Recording
 from sidecar.errors import StoreError
 from sidecar.proxy.envelope import Streams
@@ -44,6 +48,7 @@ from sidecar.proxy.messages import UpstreamFailed
 from sidecar.proxy.recorder import Recorder
 from sidecar.proxy.steps import OpenStep
 from sidecar.recording.bookkeeping import digest
+from sidecar.recording.driver import StepDriver
 from sidecar.recording.journal import CallRefused, fenced, in_review
 from sidecar.records import Json
 
@@ -56,14 +61,19 @@ class Server:
         is_repeatable: an operator has declared that.
         is_unrecorded: the task began under a release that did not record Redis, and has used this server.
         run_id: the last one that the server has told, "" if it tells none, or None before the first question.
-        writes: by database, the earlier runs' writes, once the run has made sure that the server has them.
+        writes: the outcomes of the earlier runs' writes, oldest first.
+        last_write: the last of their effects that the run can replay.
+        is_checked: the run has compared their keys.
     """
 
     is_repeatable: bool
     is_unrecorded: bool = False
     run_id: str | None = None
     table: CommandTable = field(default_factory=CommandTable)
-    writes: dict[str, dict[Recording, Json]] = field(default_factory=dict)
+    channels: Channels = field(default_factory=Channels)
+    writes: dict[Recording, Json] = field(default_factory=dict)
+    last_write: Recording | None = None
+    is_checked: bool = False
 
 
 class RedisCall(FunctionCall):
@@ -75,7 +85,9 @@ class RedisCall(FunctionCall):
         super().__init__(recorder, token, streams)
         self._rules, self._asked, self._server = rules, Json(), Server(is_repeatable=False)
         self._step: OpenStep | None = None
+        self._driver: StepDriver | None = None
         self._replies: Sequence[Any] = ()
+        self._keys: Sequence[Sequence[Any]] = ()  # those that each command may write
         self._substitute: Json | None = None  # the outcome that the agent gets without having sent its commands
 
     async def _answer(self, asked: Json) -> None:
@@ -85,25 +97,39 @@ class RedisCall(FunctionCall):
         if self._server.is_unrecorded:
             self._write(b"p")
             return
+        is_progress = self.MAY_BE_NEW = self._is_progress()
+        if is_progress and str(asked["commands"][0][1]) in self._server.channels.of_tokens:
+            if self._driver is not None and self._driver.facts.policy.sends:
+                self._write(b"m")
+            else:  # a restored turn must not show its tokens again
+                self._write(b"a", write({"replies": [0]}))
+            return
         table, context = self._server.table, self._recorder.parser.context()
         if (question := table.question(asked["commands"])) and (replies := await self._ask([question])):
             table.learn(question, replies[0])
-        call, data = redis.identify(asked, table, context, is_repeatable=self._is_repeatable)
+        self._keys = table.keys_of(asked["commands"], await self._ask(table.key_questions(asked["commands"])))
+        call, data = redis.identify(asked, table, context, is_repeatable=self._is_repeatable or is_progress)
         members = Json()
         with suppress(CallRefused, StoreError):  # the recorder will meet it too
             members, is_live = await self._judge(call)
             call = replace(call, effect=Effect.REPEATABLE) if is_live else call
         await self._recorder.answer(self.request(call, self._token, data, self._hung_up)._replace(members=members))
 
+    def _is_progress(self) -> bool:
+        command, *others = self._asked["commands"]
+        if self._driver is None or others or not redis.is_message(command):
+            return False
+        answers = ((events_of(*read()), bool(call.answer_at)) for call, read in self._driver.answers)
+        return self._server.channels.is_progress(str(command[1]), str(command[2]), answers)
+
     async def _judge(self, call: Call) -> tuple[Json, bool]:
         """See ``StepDrivers.judge_write``. A job for the agent's own queue is bookkeeping."""
         if not call.effect.guarded:
             return {}, False
         texts: dict[str, list[str]] = {}
-        for command in self._asked["commands"]:
-            keys = [*redis.written_keys([command], self._server.table)]
+        for command, keys in zip(self._asked["commands"], self._keys, strict=True):
             text = str(command) if len(keys) == 1 else ""  # otherwise any of them may get its evidence
-            for key in keys:
+            for key in keys[: redis.KEYS_MAX]:
                 texts.setdefault(place_of(call.target, digest(str(key))), []).append(text)
         writes = {place: "".join(parts) for place, parts in texts.items()}
         runs = self._recorder.runs_of(self._token.removesuffix("?"))
@@ -119,7 +145,7 @@ class RedisCall(FunctionCall):
     async def _find_server(self) -> Server:
         target, recorder, patterns = self._asked["server"], self._recorder, self._rules.repeatable
         run = recorder.attribution.active(self._token.removesuffix("?"))
-        driver = None if run is None else await recorder.steps.of_run(run)
+        driver = self._driver = None if run is None else await recorder.steps.of_run(run)
         if driver is not None and isinstance(known := driver.redis_servers.get(target), Server):
             return known
         names = [target, await recorder.gate.as_declared(self._asked["peer"] or target)]
@@ -146,52 +172,79 @@ class RedisCall(FunctionCall):
             return ()
         return [*json.loads(frame[1:]).get("replies", ())]
 
-    async def _look(self, keys: Sequence[str], wall_ms: int) -> tuple[str, dict[str, KeyState | None]]:
+    async def _look(self, probes: Sequence[Command], wall_ms: int) -> tuple[str, list[KeyState | None]]:
         """Returns the server's run id, and the states of some keys. The id is "" if the server does not tell."""
-        server, *states = await self._ask([redis.SERVER_QUESTION, *map(redis.probe, keys)]) or [None]
+        server, *states = await self._ask([redis.SERVER_QUESTION, *probes]) or [None] * (1 + len(probes))
         if server is not None:
             self._server.run_id = redis.run_id(server)
-        found = (redis.state_of(each, wall_ms) for each in states)
-        return redis.run_id(server), dict.fromkeys(keys) | dict(zip(keys, found, strict=False))
+        return redis.run_id(server), [redis.state_of(state, wall_ms) for state in states]
 
     # --- Replaying. ----------------------------------------------------------------------------------------------
 
-    @property
-    def _database(self) -> str:
-        return f"{self._asked['server']}/{self._asked['db']}"
-
     async def begin(self, step: OpenStep) -> str:
         """See ``Performer.begin``. A re-run stops if the database would contradict its replay."""
-        self._step, server, history = step, self._server, step.driver.history
+        self._step, driver = step, step.driver
         if step.run.secrets.finds_in(redis.named_values(self._asked["commands"])):
             step.call = replace(step.call, private=("commands",))
         if self._asked.get("queue"):
             step.held_members["because"] = OWN_QUEUE
-        if not (self._is_repeatable or step.env.config.offline or history.is_allowed(step.call.target)):
-            if (writes := server.writes.get(self._asked["db"])) is None:
-                if await self._has_lost(writes := await self._earlier_writes(step), step.env.clock.wall_ms()):
-                    await self._hold(step, redis.LOST_WRITE)
-                server.writes[self._asked["db"]] = writes
-            if writes and not step.call.effect and history.find(step.identity) is None:
-                unused = history.unused_effects(from_turn=step.driver.facts.from_turn)
-                if redis.may_see(self._asked["commands"], [writes[each] for each in unused if each in writes]):
-                    await self._hold(step, redis.LATER_WRITE)
+        if driver.facts.policy.sends and not (self._is_repeatable or driver.history.is_allowed(step.call.target)):
+            if step.call.target not in driver.redis_keys:
+                await self._load_writes(step)
+            if self._server.writes or self._server.last_write is not None:
+                await self._check_live_step(step)
         return await super().begin(step)
 
-    async def _earlier_writes(self, step: OpenStep) -> dict[Recording, Json]:
-        """Returns the outcomes of the earlier runs' writes to this database, oldest first."""
-        history, found = step.driver.history, {}
-        writes = (each for each in history.unused.values() if each.target == step.call.target and each.effect)
-        for each in sorted(writes, key=lambda each: each.answer_at):
-            if each.answer_at and each.run != history.run:
-                with suppress(ValueError, KeyError):  # it is encrypted with another key, and will not be replayed
-                    found[each] = object_at(json.loads(content_of(await step.journal.read(each.answer_at))))
-        return {each: outcome for each, outcome in found.items() if outcome.get("db") == self._asked["db"]}
+    async def _load_writes(self, step: OpenStep) -> None:
+        """Reads the outcomes of the writes that the run replays or skips. A resume makes its bookkeeping again."""
+        history, target, writes = step.driver.history, step.call.target, {}
+        first = history.begins_at(from_turn=step.driver.facts.from_turn)
+        books = step.journal.ledger.books if step.journal.ledger else set()
+        effects = [
+            effect
+            for effect in (*history.unused.values(), *history.left_out)
+            if effect.target == target and effect.effect.guarded and effect.call > first
+            if effect.run != history.run and history.may_replay(effect)
+        ]
+        effects.sort(key=lambda effect: effect.outcome_at or inf)
+        for effect in (effect for effect in effects if effect.answer_at):
+            with suppress(ValueError, KeyError):  # it has no keys, or is encrypted with a key that is not here
+                outcome = object_at(json.loads(content_of(await step.journal.read(effect.answer_at))))
+                places = {place_of(target, digest(str(key))) for key, _ in outcome["keys"]}
+                if not (effect.call in history.dropped and places <= books):
+                    writes[effect] = outcome
+        self._server.writes = writes
+        self._server.last_write = next((last for last in effects[::-1] if last.call not in history.dropped), None)
+        keys = WrittenKeys(writes.values(), max(history.last_ms, history.input_ms))
+        step.driver.redis_keys.setdefault(target, keys)
 
-    async def _has_lost(self, writes: Mapping[Recording, Json], wall_ms: int) -> bool:
-        written = redis.in_doubt(writes.values(), (await self._look((), wall_ms))[0]) if writes else {}
-        found = (await self._look([*written], wall_ms))[1] if written else {}
-        return not all(state.is_kept_in(found[key], wall_ms) for key, state in written.items())
+    async def _check_live_step(self, step: OpenStep) -> None:
+        driver, history, writes = step.driver, step.driver.history, self._server.writes
+        if (found := history.find(step.identity)) is not None and history.may_replay(found):
+            return
+        if found is None and not step.call.effect:
+            unused = history.unused_effects(from_turn=driver.facts.from_turn)
+            later = [writes[effect] for effect in unused if effect in writes]
+            if redis.may_see(
+                self._asked["commands"], [write for write in later if write["db"] == self._asked["db"]]
+            ):
+                await self._hold(step, redis.LATER_WRITE)
+        if not (driver.progress.has_sent and self._server.is_checked):
+            await self._check_keys(step)
+        elif driver.facts.objection:
+            await self._hold(step, redis.MOVED)
+
+    async def _check_keys(self, step: OpenStep) -> None:
+        """Stops a re-run if the keys are not as the earlier runs have left them.
+
+        The sidecar reaches the server only during a Redis step. So this precedes the last replayed write, and the
+        first live step too if that is one of Redis.
+        """
+        keys, own, wall_ms = step.driver.redis_keys[step.call.target], self._asked["db"], step.env.clock.wall_ms()
+        probes = [redis.probe(key.key, "" if key.database == own else key.database) for key in keys.expected]
+        if keys.has_moved(*await self._look(probes, wall_ms), wall_ms):
+            await self._hold(step, redis.MOVED)
+        self._server.is_checked = True
 
     async def _hold(self, step: OpenStep, reason: str) -> None:
         """Stops the run before it uses the database.
@@ -200,15 +253,12 @@ class RedisCall(FunctionCall):
             CallRefused: always.
         """
         run, journal = step.run, step.journal
-        if not step.driver.facts.policy.sends:
-            run.rehearsal.note_miss(f"{step.call.label}: {reason}")
-            raise CallRefused("not_recorded", reason)
-        if await step.driver.start_over(may_skip=reason != redis.LOST_WRITE):
+        if await step.driver.start_over(may_skip=reason != redis.MOVED):
             raise fenced()
         key = f"held:{journal.next_position}"
         held = step.identity._replace(effect=Effect.NONE, key=key, masked_key=key)
         intent = step.driver.history.intent(run.task, journal.next_position, held, "", None)
-        journal.require_format(REDIS_FORMAT)
+        journal.require_format(RESUME_FORMAT)
         journal.append(intent | {"phase": CallPhase.HELD, "reason": DIVERGED, "use": reason, "outline": {}})
         await run.stop()
         raise in_review()
@@ -219,16 +269,12 @@ class RedisCall(FunctionCall):
         if outcome.get("queue") and not recording.result:
             step.held_members["because"] = OWN_QUEUE
             return None
-        if step.call.effect.guarded and step.driver.facts.policy.sends:
-            locks, commands, last_ms = step.driver.locks, self._asked["commands"], step.driver.history.last_ms
-            states = (
-                redis.assumed_states(commands, self._server.table)
-                if recording.result
-                else redis.states_in(outcome)
-            )
-            if locked := locks.note_replayed(self._database, commands, states, last_ms):
-                for key, state in (await self._look(locked, step.env.clock.wall_ms()))[1].items():
-                    locks.note_found(self._database, key, state)
+        if recording.result and (keys := step.driver.redis_keys.get(step.call.target)) is not None:
+            run_id, _ = await self._look((), 0)
+            for command, own_keys in zip(self._asked["commands"], self._keys, strict=True):
+                keys.assume(self._asked["db"], command, own_keys, run_id)
+        if recording is self._server.last_write:
+            await self._check_keys(step)
         return await super().load(step, recording)
 
     async def replay_answer(self, answer: Answer) -> None:
@@ -284,17 +330,23 @@ class RedisCall(FunctionCall):
         """Returns the members that only a write's outcome has."""
         if (step := self._step) is None or not step.call.effect:
             return {}
-        members = {"queue": True} if self._asked.get("queue") else {}
+        commands, database = self._asked["commands"], self._asked["db"]
+        members: Json = {"queue": True} if self._asked.get("queue") else {}
+        if redis.has_left_keys_alone(commands, self._replies):
+            return members
+        written = redis.written_keys(commands, self._keys)
+        if (earlier := step.driver.redis_keys.get(step.call.target)) is not None:
+            earlier.forget(database, (key for own_keys in self._keys for key in own_keys))
         if not step.call.effect.guarded:
             return members
-        keys = redis.written_keys(self._asked["commands"], self._server.table)
-        server, states = await self._look([*keys], step.env.clock.wall_ms())
-        if not redis.may_take_lock(self._asked["commands"]):
-            # No id is used twice, so a server that still has an earlier one has this write.
-            server = server or self._server.run_id or ""
-        step.driver.locks.note_written(self._database, keys)
-        found = [[key, state and [*state._replace(only_grew=keys[key])]] for key, state in states.items()]
-        return members | {"db": self._asked["db"], "server": server, "keys": found}
+        _, states = await self._look([redis.probe(key) for key, _ in written], step.env.clock.wall_ms())
+        keys = [
+            [key, state and [*state._replace(trend=trend)]]
+            for (key, trend), state in zip(written, states, strict=True)
+        ]
+        members |= {"job": True} if redis.adds_job(commands) else {}
+        # No run id is used twice, so a server that still has an earlier one has this write.
+        return members | {"db": database, "server": self._server.run_id or "", "keys": keys}
 
     async def confirm(self) -> None:
         """See ``LocalPerformer.confirm``."""

@@ -245,7 +245,7 @@ async def test_a_lapsed_lock_an_own_queue_and_a_write_in_flight_need_a_review(lo
     server("SET", "busy", "another holder's token")
     await local.kill_agent(lock, queue, flight)
 
-    assert (await local.review(lock))["because"] == [rules.LAPSED_LOCK]
+    assert (await local.review(lock))["use"] == rules.MOVED
     assert (await local.review(queue))["because"] == [OWN_QUEUE]
     assert (await local.review(flight))["call"] == f"REDIS 127.0.0.1:{server.port}#BRPOP"
     assert not shop.seen
@@ -274,5 +274,5 @@ async def test_a_restart_that_loses_a_write_needs_a_review(local, server, shop):
     server.restart()
     await local.kill_agent(task)
 
-    assert (await local.review(task))["use"] == rules.LOST_WRITE
+    assert (await local.review(task))["use"] == rules.MOVED
     assert not shop.seen

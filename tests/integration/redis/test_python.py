@@ -136,7 +136,7 @@ async def test_a_rerun_gets_its_replies_and_sends_nothing_again(local, server, s
     calls = [each for each in await local.stage.journal(tasks["secret"].task_id) if each.kind == "call"]
     assert calls
     assert not [each for each in (API_KEY, PASSWORD[::-1], PASSWORD.upper()) if each in repr(calls)]
-    assert '"format":11' in stored
+    assert '"format":12' in stored
 
 
 async def test_a_lapsed_lock_an_own_queue_and_a_write_in_flight_need_a_review(local, server, shop):
@@ -161,7 +161,7 @@ async def test_a_lapsed_lock_an_own_queue_and_a_write_in_flight_need_a_review(lo
     server("SET", "busy", "another holder's token")
     await local.kill_agent(lock, queue, flight)
 
-    assert (await local.review(lock))["because"] == [rules.LAPSED_LOCK]
+    assert (await local.review(lock))["use"] == rules.MOVED
     assert (await local.review(queue))["because"] == [OWN_QUEUE]
     assert (await local.review(flight))["call"] == f"REDIS 127.0.0.1:{server.port}#BRPOP"
     assert (await local.review(early))["use"] == rules.LATER_WRITE
@@ -184,7 +184,7 @@ async def test_a_kill_before_the_look_at_a_written_key_needs_a_review_only_for_a
     server("CLIENT", "UNPAUSE")
 
     if "nx" in write:
-        assert (await local.review(task))["use"] == rules.LOST_WRITE
+        assert (await local.review(task))["use"] == rules.MOVED
     else:
         assert await local.result(task) == "1"
 
@@ -206,8 +206,9 @@ async def test_a_restart_that_loses_a_lasting_write_needs_a_review(local, server
     server.restart()
     await local.kill_agent(saved, expired, lost)
 
-    assert (await local.result(saved), await local.result(expired)) == ("None", "None")
-    assert (await local.review(lost))["use"] == rules.LOST_WRITE
+    assert await local.result(saved) == "None"
+    assert (await local.review(expired))["use"] == rules.MOVED
+    assert (await local.review(lost))["use"] == rules.MOVED
     server("RPUSH", "e", 2)
     await local.resolve(lost, "--yes")
     assert await local.result(lost) == "2"

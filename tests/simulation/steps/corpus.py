@@ -70,7 +70,8 @@ async def redis(world, outcome, command=("INCR", "visits"), **members):
     rows = [["get", 2, ["readonly"], 1, 1, 1] if command[0] == "GET" else ["incr", 2, ["write"], 1, 1, 1]]
     replies = {
         'x[["COMMAND"': ["r" + json.dumps({"replies": [rows]})],
-        'x[["INFO"': ['r{"replies":["run_id:abc",[-1,1,"356a192b7913b04c"]]}'],
+        'x[["INFO","server"]]': ['r{"replies":["run_id:abc"]}'],
+        'x[["INFO","server"],': ['r{"replies":["run_id:abc",[-1,1,"356a192b7913b04c",-1,"counter",[]]]}'],
     }
     hook = Hook(["c" + json.dumps(asked)], replies | {"g": [outcome], "d": [], "a": ["k"]})
     await RedisCall(world.recorder, "token", (hook.reader, hook), CallRules()).serve()

@@ -68,7 +68,7 @@ class Draws {
   /** Its `Waits`, once it has waited, and its `Clock` for each monotonic source that it has read. */
   waits;
   monotonic = new Map();
-  /** By server and names of Redis commands, whether it reports their replies as values. */
+  /** By server and names of Redis commands, whether it reports their replies as values. It has its channels of tokens too. */
   readNames = new Map();
   /** How many calls it has made. */
   calls = 0;

@@ -40,7 +40,7 @@ const OF_CONNECTION = new Set(
   `ASKING AUTH CLIENT CLUSTER COMMAND DISCARD ECHO HELLO INFO MODULE PING QUIT READONLY READWRITE RESET ROLE SELECT SENTINEL
    UNWATCH WATCH`.split(/\s+/),
 );
-const OF_CHANNELS = /^([PS]?(PUBLISH|(UN)?SUBSCRIBE)|MONITOR)$/;
+const OF_CHANNELS = /^([PS]?(UN)?SUBSCRIBE|MONITOR)$/;
 /** A replay would not change the connection as these do. Two of them have passwords. */
 const NEVER_IN_STEP = /^(AUTH|HELLO|MONITOR|QUIT|RESET|SELECT|WATCH|[PS]?(UN)?SUBSCRIBE)$/;
 const TAKING = /^(B?([LR]POP|RPOPLPUSH|LMOVE|[LZ]MPOP|ZPOPM(IN|AX))|XREAD(GROUP)?)$/;
@@ -56,6 +56,8 @@ const queues = new Set();
 
 /** @param {Command} command */
 const nameOf = (command) => String(command[0]).toUpperCase();
+/** Returns a command's name with its key or channel. @param {Command} command */
+const headOf = (command) => `${nameOf(command)} ${command[1]}`;
 /** @param {unknown} argument @param {string} end */
 const endsWith = (argument, end) => typeof argument === 'string' && argument.endsWith(end);
 /** @param {Buffer} bytes */
@@ -185,7 +187,8 @@ class Connection {
   carry(batch) {
     const run = runs.current();
     const inner = batch.commands.filter((each) => !/^(MULTI|EXEC)$/.test(nameOf(each)));
-    const others = inner.filter((each) => !isOfConnection(each));
+    const isProgress = () => run && batch.commands.length === 1 && drawsOf(run)?.readNames.has(headOf(batch.commands[0]));
+    const others = isProgress() ? [] : inner.filter((each) => !isOfConnection(each));
     const takes = others.filter((each) => TAKING.test(nameOf(each)));
     const isStep = others.some((each) => !OF_CHANNELS.test(nameOf(each))) && !inner.some((each) => NEVER_IN_STEP.test(nameOf(each)));
     // A recorded function is protected as a whole.
@@ -200,7 +203,7 @@ class Connection {
         const token = await known;
         if (takes.length && token.endsWith('?')) return [this.#pass(batch, noteWorker(takes) ? this.report() : undefined)];
         const replies = this.#isInMulti ? undefined : await this.#record(run, token, batch).catch((error) => batch.commands.map(() => error));
-        return [replies ? batch.deliver(replies) : this.#pass(batch, this.report())];
+        return [replies ? batch.deliver(replies) : this.#pass(batch, isProgress() ? undefined : this.report())];
       });
     });
   }
@@ -316,7 +319,8 @@ class Connection {
           if (value) onRead();
           else drawsOf(run).forgetReplies();
           sidecar.send('r', this.#outcomeOf((live = await runs.using(null, send))));
-        } else if (kind === 'p') {
+        } else if (kind === 'p' || kind === 'm') {
+          if (kind === 'm') drawsOf(run).readNames.set(headOf(commands[0]), true);
           return undefined;
         } else if (live || kind === 'a' || kind === 'd') { // a step that was sent keeps its replies if the sidecar is gone
           sidecar.send('k');

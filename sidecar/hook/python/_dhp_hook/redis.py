@@ -29,7 +29,7 @@ _OF_CONNECTION = frozenset(
     )
 )  # fmt: skip
 """Each process sends these as it needs them, and they change no data."""
-_OF_CHANNELS = re.compile(rb"[PS]?(PUBLISH|(UN)?SUBSCRIBE)|MONITOR")
+_OF_CHANNELS = re.compile(rb"[PS]?(UN)?SUBSCRIBE|MONITOR")
 _NEVER_IN_STEP = re.compile(rb"AUTH|HELLO|MONITOR|QUIT|RESET|SELECT|WATCH|[PS]?(UN)?SUBSCRIBE")
 """A replay would not change the connection as these do."""
 _TAKING = re.compile(rb"B?([LR]POP|RPOPLPUSH|LMOVE|[LZ]MPOP|ZPOPM(IN|AX))|XREAD(GROUP)?")
@@ -93,9 +93,16 @@ def _role(command: list[bytes]) -> str:
     return UNRECORDED if _OF_CHANNELS.fullmatch(name) else STEP
 
 
+def _channels_of(run: Any) -> dict[object, bool]:
+    """Returns the table that has the name and the channel of each command with which a run publishes tokens."""
+    return drawn.read_names if run and (drawn := draws.of(run)) else {}
+
+
 def role_of(commands: list[list[bytes]]) -> str:
     """Returns how the commands that the calling code sends together are treated."""
     names, run = [each[0].upper() for each in commands], runs.current()
+    if len(commands) == 1 and (*commands[0][:2],) in _channels_of(run):
+        return OF_CONNECTION
     inner = [each for each, name in zip(commands, names) if name not in (b"MULTI", b"EXEC")]
     roles = {*map(_role, inner)}
     if {*names} - {b"MULTI", b"EXEC"} in ({b"LLEN"}, {b"EXISTS"}) and _PRIORITY_MARK in inner[-1][-1]:
@@ -205,6 +212,9 @@ class Exchange(Conversation):
                 elif kind == b"g":
                     self.is_read = json.loads(line[1:])
                     self._send(b"r", outcome := await self._send_own(send))
+                elif kind == b"m":
+                    _channels_of(self._run)[(*self._commands[0][:2],)] = True
+                    return None
                 elif kind in (b"a", b"d", b"p"):
                     self.is_replayed = self._has_begun = kind == b"a"
                     self._send(b"k")

@@ -4,15 +4,16 @@ import pytest
 
 from bridge.calls.identity.keys import CallContext, Effect
 from bridge.steps.kinds import redis
-from bridge.steps.kinds.redis import CommandTable, KeyState, Locks
+from bridge.steps.kinds.redis import Channels, CommandTable, KeyState, WrittenKeys
 from tests.unit.bridge.steps.transcripts import Task, effect, read
 
 ROWS = {
     "GET": ["get", 2, ["readonly", "fast"], 1, 1, 1],
     "MSET": ["mset", -3, {"set": ["write"]}, 1, -1, 2],
+    "MSETEX": ["msetex", -4, ["write", "movablekeys"], 0, 0, 0],
+    "FLUSHDB": ["flushdb", -1, ["write"], 0, 0, 0],
     "XINFO": ["xinfo", -2, [], 0, 0, 0, [], [], [], [["xinfo|stream", -3, {"set": ["readonly"]}, 2, 2, 1]]],
 }
-TOKEN = "0123456789abcdef0123"
 MULTI, EXEC = ["MULTI"], ["EXEC"]
 
 
@@ -51,7 +52,7 @@ def test_a_name_stands_for_reads_only_if_it_has_no_subcommands():
 def test_every_command_is_a_write_if_the_server_does_not_tell():
     table = CommandTable()
     table.learn(table.question([["GET", "a"]]), {"error": "NOPERM"})
-    assert (table.is_read(["GET", "a"]), table.keys_of(["GET", "a"])) == (False, [])
+    assert (table.is_read(["GET", "a"]), table.keys_of([["GET", "a"]], ())) == (False, [()])
 
 
 def test_a_label_has_no_argument_and_a_password_is_private():
@@ -78,9 +79,12 @@ def test_a_celery_job_is_the_same_from_another_process():
     assert key("gen1") == key("gen2") != key("gen1", "b")
 
 
-def test_the_keys_of_a_write_follow_from_its_row_or_its_count():
-    commands = [["MSET", "a", "1", {"bytes": "/w=="}, "2", "b", "3"], ["EVAL", "", "1", "c", "d"], ["GET", "e"]]
-    assert [*map(table_for(commands).keys_of, commands)] == [["a", "b"], ["c"], []]
+def test_the_keys_of_a_write_follow_from_its_row_or_its_count_or_else_the_server_tells():
+    binary, counted = {"bytes": "/w=="}, ["MSETEX", "1", "f", "1"]
+    commands = [["MSET", "a", "1", binary, "2"], ["EVAL", "", "1", "c", "d"], ["GET", "e"], counted, ["FLUSHDB"]]
+    table = table_for(commands)
+    assert table.key_questions(commands) == [["COMMAND", "GETKEYS", *counted]]
+    assert table.keys_of(commands, [["f"]]) == [["a", binary], ["c"], (), ["f"], ()]
 
 
 def test_a_value_is_named_by_its_key_and_by_its_field():
@@ -108,52 +112,103 @@ def test_an_operators_result_becomes_replies(commands, result, replies):
     assert redis.is_transaction(commands) == (len(commands) > 1)
 
 
+def counter(value, trend=None, deadline=-1):
+    return KeyState(0, value, f"d{value}", trend, deadline, "counter", [])
+
+
+def items(text, trend=None, digest=""):
+    return KeyState(0, len(text), digest or text, trend, -1, "list", [text[0], text[-1]])
+
+
 @pytest.mark.parametrize(
-    ("written", "now", "is_kept"),
+    ("written", "now", "is_kept", "is_kept_by_restart"),
     [
-        (KeyState(0, 2, "a"), KeyState(0, 2, "a"), True),
-        (KeyState(0, 2, "a", only_grew=True), KeyState(0, 3, "b"), True),
-        (KeyState(0, 99, "?", only_grew=True), KeyState(0, 99, "?"), True),
-        (KeyState(0, 99, "?", only_grew=True), KeyState(0, 98, "?"), False),
-        (KeyState(0, 99, "?"), KeyState(0, 99, "?"), False),
-        (KeyState(0, 9, "a"), KeyState(0, 10, "b"), False),
-        (KeyState(0, 2, "a"), KeyState(0, 2, "b"), False),
-        (KeyState(200, 0, "a"), KeyState(), False),
-        (KeyState(50, 0, "a"), KeyState(), True),
-        (KeyState(0, 0, "a"), None, False),
-        (KeyState(0, 0, "?"), KeyState(0, 5, "a"), False),
-        (KeyState(), KeyState(), True),
-        (KeyState(), KeyState(0, 0, "a"), False),
-        (KeyState(), KeyState(900, 0, "a"), False),
+        (items("ab"), items("ab"), True, True),
+        (items("ab"), KeyState(), False, False),
+        (items("abc"), items("axc"), False, False),
+        (items("ab", 1), items("abc"), True, False),
+        (items("ab", 1), items("xyz"), False, False),
+        (items("ab", 0), items("abc"), False, False),
+        (items("ab", digest="?"), items("ab", digest="?"), True, False),
+        (items("ab", digest="?"), items("ac", digest="?"), False, False),
+        (counter(9, -1), counter(8), True, False),
+        (counter(9, -1), counter(10), False, False),
+        (counter(1, 0, 500), counter(2, deadline=500), True, False),
+        (counter(1, 0, 500), counter(1, deadline=600), False, False),
+        (KeyState(ends=[]), KeyState(), True, True),
+        (KeyState(), counter(1), True, False),
+        (KeyState(0, 2, "ab", True), items("ab"), True, True),  # as 0.6.0 has stored it
     ],
 )
-def test_a_restarted_server_has_kept_a_key_only_on_evidence(written, now, is_kept):
-    assert written.is_kept_in(now, 100) == is_kept
+def test_a_key_is_kept_if_it_is_equal_or_others_have_gone_on_with_it(written, now, is_kept, is_kept_by_restart):
+    assert written.is_kept_in(now, has_restarted=False) == is_kept
+    assert written.is_kept_in(now, has_restarted=True) == is_kept_by_restart
 
 
-def test_only_the_last_write_of_a_key_before_a_restart_is_in_doubt():
-    server = redis.run_id("redis_version:8\r\nrun_id:0123456789abcdef\r\n")
-    outcomes = [
-        {"server": "old", "keys": [["a", [0, 1, "x"]], ["b", [0, 1, "x"]], ["c", None]]},
-        {"server": server, "keys": [["a", [0, 2, "y"]]]},
-    ]
-    assert redis.in_doubt(outcomes, server) == {"b": KeyState(0, 1, "x"), "c": KeyState(digest="?")}
-    assert [*redis.in_doubt([{"server": "", "keys": [["a", None]]}], redis.run_id(None))] == ["a"]
+def test_a_key_has_a_trend_if_all_its_writes_share_one():
+    commands = [["RPUSH", "a", "x"], ["EXPIRE", "a", "9"], ["LPOP", "b"], ["RPUSH", "b", "x"]]
+    commands += [["INCRBY", "c", "-1"], ["PEXPIRE", "d", "9"]]
+    keys = [command[1:2] for command in commands]
+    assert redis.written_keys(commands, keys) == [("a", 1), ("b", 0), ("c", -1), ("d", None)]
 
 
-def test_a_key_has_only_grown_if_every_write_to_it_adds():
-    commands = [
-        ["RPUSH", "a", "x"],
-        ["LPOP", "b"],
-        ["RPUSH", "b", "x"],
-        ["INCRBY", "c", "1"],
-        ["INCRBY", "d", "-1"],
-    ]
-    table = CommandTable()
-    table.learn(question := table.question(commands), [["", 2, ["write"], 1, 1, 1]] * len(question))
-    assert redis.written_keys(commands, table) == {"a": True, "b": False, "c": True, "d": False}
-    outcomes = [{"server": "old", "keys": [["b", [0, 1, "x", each]]]} for each in (False, True)]
-    assert not redis.in_doubt(outcomes, "new")["b"].only_grew
+def outcome(state, key="a", **members):
+    return {"db": "0", "server": "old", "keys": [[key, state and [*state]]]} | members
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "now", "has_moved", "has_moved_by_restart"),
+    [
+        ([outcome(counter(1, 1)), outcome(counter(2, 1))], counter(2), False, False),
+        ([outcome(counter(1, 1)), outcome(counter(1))], counter(2), False, True),
+        ([outcome(counter(1, 0)), outcome(counter(2, 1))], counter(3), True, True),
+        ([outcome(counter(1))], None, True, True),
+        ([outcome(None)], counter(1), False, True),
+        ([outcome(None)], KeyState(), True, True),
+        ([outcome(None)], counter(1)._replace(expires_ms=900), True, True),
+        ([outcome(items("a"), job=True)], KeyState(), False, True),
+        ([outcome(KeyState(trend=-1))], KeyState(), False, False),
+        ([outcome(KeyState(trend=0))], KeyState(), False, True),
+        ([outcome(counter(1)), outcome(None, keys=[])], counter(1), False, True),
+    ],
+)
+def test_the_last_write_of_each_key_is_compared(outcomes, now, has_moved, has_moved_by_restart):
+    keys, restarted = WrittenKeys(outcomes, 100), redis.run_id("redis_version:8\r\nrun_id:0123456789abcdef\r\n")
+    assert keys.has_moved("old", [now], 200) == has_moved
+    assert keys.has_moved(restarted, [now], 200) == has_moved_by_restart
+    assert keys.has_moved(redis.run_id(None), [now], 200) == has_moved_by_restart
+
+
+def test_a_key_counts_as_expired_while_a_run_without_the_interruption_would_have_it():
+    outlived, lock = (counter(1)._replace(expires_ms=at) for at in (50, 500))
+    keys = WrittenKeys([outcome(outlived, "cache"), outcome(lock, "lock")], 100)
+    assert [written.key for written in keys.expected] == ["lock"]
+    assert not keys.has_moved("old", [lock], 200)
+    assert [*map(keys.has_expired, (499, 500, 599, 600))] == [False, True, True, False]
+    assert keys.has_moved("old", [lock], 900)
+    keys.forget("0", ["lock"])
+    assert not keys.has_expired(900)
+
+
+def test_an_operators_word_takes_a_lock_or_releases_it():
+    keys = WrittenKeys([], 100)
+    keys.assume("0", ["SET", "lock", "1", "NX"], ["lock"], "old")
+    held = counter(1)._replace(digest="356a192b7913b04c")
+    assert [keys.has_moved("old", [now], 200) for now in (held, counter(2), KeyState())] == [False, True, True]
+    keys.assume("0", ["EVALSHA", "s", "1", "lock"], ["lock"], "old")
+    assert not keys.expected
+
+
+def test_a_message_and_a_failed_try_for_a_lock_write_no_key():
+    steps = [(["PUBLISH", "a", "b"], 1), (["SET", "a", "b", "nx"], None), (["SETNX", "a", "b"], 0)]
+    steps += [(["SET", "a", "b", "NX"], "OK"), (["SET", "a", "b", "NX", "GET"], None), (["DECR", "a"], 0)]
+    assert [redis.has_left_keys_alone([command], [reply]) for command, reply in steps] == [True] * 3 + [False] * 3
+
+
+def test_only_celery_and_bullmq_are_known_to_add_jobs():
+    job = json.dumps({"headers": {"task": "t"}, "properties": {"delivery_tag": "a"}})
+    commands = [["LPUSH", "celery", job], ["EVALSHA", "s", "3", "q:meta", "q:id", "q:events"], ["LPUSH", "a", "b"]]
+    assert [redis.adds_job([command]) for command in commands] == [True, True, False]
 
 
 def test_a_read_may_see_a_write_to_its_key_and_a_scan_any():
@@ -164,68 +219,58 @@ def test_a_read_may_see_a_write_to_its_key_and_a_scan_any():
 
 
 def test_a_probes_reply_becomes_a_state():
-    replies = [[], [-1, 2, "a"], [50, 0, "a"], {"error": "NOPERM"}]
-    assert [redis.state_of(each, 100) for each in replies] == [
-        KeyState(),
-        KeyState(0, 2, "a"),
-        KeyState(150, 0, "a"),
-        None,
-    ]
-    assert redis.probe("key")[2:] == ["1", "key"]
+    replies = [[], [50, 1, "d1", 7, "counter", []], {"error": "NOPERM"}]
+    expiring = counter(1, deadline=7)._replace(expires_ms=150)
+    assert [redis.state_of(each, 100) for each in replies] == [KeyState(), expiring, None]
+    assert (redis.probe("key")[2:], redis.probe("key", "0")[2:]) == (["1", "key"], ["1", "key", "0"])
 
 
-def holding(expires_ms):
-    return KeyState(expires_ms, 0, redis.sha1(TOKEN.encode()).hexdigest()[:16])
+CHAT = [{"choices": [{"delta": {"content": token}}]} for token in ("", "One", " tea", ".")]
+RESPONSES = [{"type": "response.output_text.delta", "delta": token} for token in ("One", " tea", ".")]
+RESPONSES += [{"type": "response.output_text.done", "text": "One tea."}] * 2
+
+
+@pytest.mark.parametrize("events", [CHAT, RESPONSES])
+@pytest.mark.parametrize(
+    "messages", [["One", " tea"], ["One", "One tea"], ['{"token": "One tea"}', '{"token": "."}']]
+)
+def test_two_successive_parts_of_a_stream_make_a_channel_one_of_tokens(events, messages):
+    channels = Channels()
+    for number, message in enumerate(messages):
+        assert channels.is_progress("chat", message, [(events, True)])
+        assert len(channels.of_tokens) == number
+    assert channels.is_progress("chat", "the end", [])
 
 
 @pytest.mark.parametrize(
-    "command", [["SET", "l", TOKEN, "nx", "PX", "9"], ["SETNX", "l", TOKEN], ["EVALSHA", "s", "1", "l", TOKEN]]
+    ("channel", "message", "has_ended", "is_progress"),
+    [
+        ("orders", "One tea.", True, False),
+        ("orders", "One tea.", False, True),
+        ("orders", '{"item": " tea", "note": ""}', True, False),
+        ("orders", '{"status": {"state": "completed"}}', True, False),
+        ("events", '{"status": {"state": "working"}}', True, True),
+        ("events", json.dumps(CHAT[0]), True, True),
+        ("job:progress", "50", True, True),
+    ],
 )
-def test_a_replayed_lock_lapses_unless_it_still_holds_its_token(command):
-    locks = Locks()
-    assert locks.note_replayed("db", [command], {"l": holding(500)}, 100) == ["l"]
-    locks.note_found("db", "l", KeyState(900, 0, "another"))
-    assert locks.has_lapsed(200)
-    locks.note_found("db", "l", holding(500))
-    assert (locks.has_lapsed(200), locks.has_lapsed(500)) == (False, True)
-    locks.note_written("db", ["l"])
-    assert not locks.has_lapsed(500)
-
-
-def test_a_lock_outlasts_a_write_whose_key_was_not_described():
-    locks, taking, extending = Locks(), [["SET", "l", TOKEN, "NX"]], [["PEXPIRE", "l", "900"]]
-    assert (redis.may_take_lock(taking), redis.may_take_lock(extending)) == (True, False)
-    locks.note_replayed("db", taking, {"l": holding(500)}, 100)
-    locks.note_replayed("db", extending, redis.states_in({"keys": [["l", None]]}), 100)
-    assert locks.has_lapsed(200)
-
-
-def test_an_operators_word_takes_a_lock_or_releases_it():
-    locks, taking, releasing = Locks(), [["SET", "l", TOKEN, "NX", "PX", "9"]], [["EVALSHA", "s", "1", "l", TOKEN]]
-    for commands, has_lapsed in ((taking, True), (releasing, False)):
-        locks.note_replayed("db", commands, redis.assumed_states(commands, table_for(commands)), 100)
-        assert locks.has_lapsed(200) == has_lapsed
-
-
-def test_a_cached_value_a_released_lock_and_one_that_the_first_run_outlived_are_no_locks():
-    locks, taking = Locks(), [["SET", "l", TOKEN, "NX"]]
-    assert locks.note_replayed("db", [["SET", "l", TOKEN, "EX", "9"]], {"l": holding(500)}, 100) == []
-    assert locks.note_replayed("db", taking, {"l": holding(50)}, 100) == []
-    assert locks.note_replayed("db", taking, {"l": holding(500)}, 100) == ["l"]
-    assert locks.note_replayed("db", [["DEL", "l"]], {"l": KeyState()}, 100) == []
-    assert not locks.has_lapsed(900)
+def test_a_message_is_progress_only_on_evidence(channel, message, has_ended, is_progress):
+    channels = Channels()
+    for _ in range(2):
+        assert channels.is_progress(channel, message, [(CHAT, has_ended)]) == is_progress
+    assert not channels.of_tokens
 
 
 def test_an_objection_holds_only_the_next_live_effect():
     task = Task()
     task.make(effect("shop/a"))
-    task.rerun(objection=redis.LAPSED_LOCK)
+    task.rerun(objection=redis.MOVED)
     assert [task.make(each) for each in (effect("shop/a"), read("b"), effect("shop/c"))] == [
         "Replay",
         "Send",
         "Hold",
     ]
-    assert task.review()["effects"][0]["because"] == [redis.LAPSED_LOCK]
+    assert task.review()["effects"][0]["because"] == [redis.MOVED]
     task.resolve("not_done")
-    task.facts = {"objection": redis.LAPSED_LOCK}
+    task.facts = {"objection": redis.MOVED}
     assert [task.make(each) for each in (effect("shop/a"), read("b"), effect("shop/c"))][2] == "Send"

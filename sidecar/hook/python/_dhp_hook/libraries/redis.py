@@ -22,38 +22,39 @@ if TYPE_CHECKING:
 else:
     redis = Lazy("redis")
 
-_PUBLISH, _PUBLISH_LINES = b"*3\r\n$7\r\nPUBLISH\r\n", 7
-"""An agent may publish each token, so that command is not parsed."""
-
 
 class _State:
     """The hook's state of one connection.
 
     Attributes:
         server: the target of its steps, or "" if it is not recorded. It changes only with a new socket.
+        db: the selected database. A pooled connection keeps it.
         replies: those that the client has yet to read.
         watched: between WATCH and EXEC, the commands and replies that have been replayed; otherwise None.
         is_in_multi: the client sends a transaction's commands one by one, so they are no steps.
-        users: the last runs that have sent a step and a message, with their rounds. Those uses have been reported.
+        user: the last run that has sent a step, with its round. That use has been reported.
     """
 
     def __init__(self, connection: Any) -> None:
-        self.server = _server_of(connection)
+        self.server, self.db = _server_of(connection), str(connection.db or 0)
         self.replies: deque[Any] = deque()
         self.watched: list[Any] | None = None
         self.is_in_multi = False
-        self.users: dict[str, object] = {}
+        self.user: object = self
 
-    def sending(self, way: str) -> Any:
+    def sending(self) -> Any:
         """Returns the block in which the client sends. After a round's first, the other adapters can skip it."""
-        return runs.using(None) if self.users.get(way, self) == _user() else nullcontext()
+        return runs.using(None) if self.user == _user() else nullcontext()
 
-    def note_sent(self, names: list[bytes]) -> None:
-        for name in names:
+    def note_sent(self, commands: list[list[bytes]]) -> None:
+        for command in commands:
+            name = command[0].upper()
             if name in (b"EXEC", b"DISCARD", b"RESET") or (name == b"UNWATCH" and not self.is_in_multi):
                 self.watched, self.is_in_multi = None, False
             elif name == b"WATCH":
                 self.watched = self.watched or []
+            elif name == b"SELECT":
+                self.db = command[-1].decode(errors="replace")
             self.is_in_multi |= name == b"MULTI"
 
 
@@ -136,7 +137,7 @@ class _Client:
         """Sends commands, and returns their outcome. The error of a broken connection is added to ``failures``."""
         replies, state = [], _state_of(connection)
         try:
-            with runs.inside_store(), state.sending("step"):
+            with runs.inside_store(), state.sending():
                 await self.result(self._send(connection, [data]))
                 for _ in range(count):
                     try:
@@ -147,21 +148,13 @@ class _Client:
             failures.append(error)
             is_loading = count == 1 and isinstance(error, self.errors.BusyLoadingError)
             return {"failed": [type(error).__name__, str(error)], "refused": is_loading}
-        state.users["step"] = _user()
+        state.user = _user()
         return {"replies": _written(replies)}
-
-    async def publish(self, send: Function, connection: Any, *args: Any, **kwargs: Any) -> None:
-        """Sends a message, unrecorded."""
-        state, user = _state_of(connection), _user()
-        with state.sending("message"):
-            await self.result(send(connection, *args, **kwargs))
-        if user is not None:
-            state.users["message"] = user
 
     async def record(self, connection: Any, data: bytes, commands: list[list[bytes]]) -> bool:
         """Records commands, and keeps their replies. Returns False if they are to be sent unrecorded."""
         state, failures = _state_of(connection), list[Exception]()
-        reads = redis.Reads(state.server, str(connection.db or 0), data, (*(each[0] for each in commands),))
+        reads = redis.Reads(state.server, state.db, data, (*(each[0] for each in commands),))
         outcome = None if state.watched is not None else reads.earlier()
         if state.watched is None and reads.may_pass:
             live = await self._exchange(connection, data, len(commands), failures)
@@ -179,7 +172,7 @@ class _Client:
     ) -> Any:
         """Returns the outcome of a step, or None."""
         server, watched = _state_of(connection).server, _state_of(connection).watched
-        request = {"server": server, "peer": _peer_of(connection), "db": str(connection.db or 0)}
+        request = {"server": server, "peer": _peer_of(connection), "db": _state_of(connection).db}
         step = redis.Exchange(request | ({} if watched is None else {"watched": watched}), commands)
 
         async def send(others: Any) -> Any:
@@ -200,15 +193,10 @@ class _Client:
 
 
 def _commands_of(connection: Any, packed: Any) -> tuple[bytes, list[list[bytes]]]:
-    """Returns the bytes that a client is about to send, and their commands; none if they cannot be a step.
-
-    Only for a single message are there bytes without commands.
-    """
+    """Returns the bytes that a client is about to send, and their commands; none if they cannot be a step."""
     if isinstance(packed, (list, tuple, bytes)) and _state_of(connection).server:
         with suppress(ValueError, TypeError):
             data = packed if isinstance(packed, bytes) else b"".join(packed)
-            if data.startswith(_PUBLISH) and data.count(b"\r\n") == _PUBLISH_LINES:
-                return data, []
             if all(commands := redis.commands_in(data)):
                 return data, commands
     return b"", []
@@ -229,9 +217,10 @@ def patch(module: Any) -> None:
         role, names = redis.role_of(commands), [each[0].upper() for each in commands]
         is_whole = not _state_of(connection).is_in_multi and names.count(b"MULTI") == names.count(b"EXEC")
         if not (is_whole and role == redis.STEP and await client.record(connection, data, commands)):
+            role = redis.role_of(commands) if role == redis.STEP else role  # it may have turned out to be progress
             with runs.inside_store() if role == redis.OF_CONNECTION else nullcontext():
                 await result(original(connection, [data], *args, **kwargs))
-        _state_of(connection).note_sent(names)
+        _state_of(connection).note_sent(commands)
 
     async def kept_reply(connection: Any, *args: Any, **kwargs: Any) -> Any:
         decode = bytes if (args[0] if args else kwargs.get("disable_decoding")) else connection.encoder.decode
@@ -243,8 +232,6 @@ def patch(module: Any) -> None:
     @wrap(kind, "send_packed_command")
     def send_packed_command(original: Function, connection: Any, command: Any, *args: Any, **kwargs: Any) -> Any:
         data, commands = _commands_of(connection, command)
-        if data and not commands:
-            return run(client.publish(original, connection, command, *args, **kwargs))
         if not commands:
             return original(connection, command, *args, **kwargs)
         return run(send(original, connection, data, commands, *args, **kwargs))
