@@ -414,7 +414,7 @@ CASES: Final[Mapping[str, Case]] = {
                 "The next run tries again to rebuild the history. If it cannot, the review comes back.",
             ),
         ),
-        "Keep a separate history for each contextId.",
+        "Keep each contextId's state apart, in a store. `dhp-sidecar show` names what hinders a turn's replay.",
         subject="the task, without the agent's earlier turns",
     ),
     "open_question": Case(
@@ -423,7 +423,7 @@ CASES: Final[Mapping[str, Case]] = {
         "the task's first message again, and the agent could take that for the answer.",
         "Look at what that place holds of this conversation. A run that was stopped in the middle of a turn may "
         "have used the question up, or asked another: then set the place back first. If the place is the agent's "
-        "memory, a restart sets it back to before the task.",
+        "memory, a restart sets it back to before the task. Either answer also accepts a loss of earlier tasks.",
         (
             Choice(
                 "done", "The question that the client's last message answers is pending, or you have put it back",

@@ -46,7 +46,9 @@ _RECOVERIES: Final = {
     REPEAT: "a kill leads to a replay that repeats what is not recorded, since the task has no tool loop",
 }
 LATE_USE_KEY: Final = "late-use/"
-"""Before ``Config.program``, it names the stored time of that agent's last effect for a task that had ended."""
+"""Before ``Config.program``, it names the stored time of that agent's last effect for an unknown, ended task."""
+LATE_TASK_KEY: Final = "late-task/"
+"""Before a task's id, it names the stored time of the last effect for that task after its end."""
 _LATE_USE: Final = "the agent has had an effect after the end of a task, perhaps of this one"
 _NAMED_MAX: Final = 20
 _HEADLINES: Final = {
@@ -96,10 +98,10 @@ def _costs(handoff: Handoff, exemptions: Iterable[tuple[Use, Exempt]], *, has_la
 
 
 def last_late_use(handoff: Handoff, times: Mapping[str, int]) -> int:
-    """Returns the latest of the times, by program, of the programs that may have served a task; or -1."""
+    """Returns the latest time of a task's own, or of the programs that may have served it; or -1."""
     endpoint = (handoff.bound or {}).get("endpoint", "")
     if endpoint.startswith("command:"):
-        return times.get(endpoint.rpartition("/")[2], -1)
+        return max(times.get(name, -1) for name in (endpoint.rpartition("/")[2], handoff.task_id))
     return max(times.values(), default=-1)
 
 

@@ -442,6 +442,18 @@ class TaskWork:
         databases = (database_of(step.target) for step in steps if step.is_effect)
         return sorted(written.union(path for path in databases if path.startswith("/")))
 
+    def untraced_tools(self, task: TaskLoops, places: Collection[str], turns: int) -> set[str]:
+        """Returns the tools of those rounds, in the first turns, that have fewer traces outside than tools."""
+        books, tools = self.bookkeeping_steps(places), set[str]()
+        steps = ((at, self._steps[call]) for at, call in self._asked if call not in books)
+        traces = [at for at, step in steps if step.is_effect or step.kind not in (StepKind.MODEL, StepKind.HTTP)]
+        traces += [at for at, use in self._uses if not self._is_books(use, places)]
+        for span in self._rounds(task):
+            names = {call.name for call in span.call.reply.calls} if span.call.reply else set()
+            if span.loop.turn < turns and sum(at in span for at in traces) < len(names):
+                tools |= names
+        return tools
+
     def to_blame(self, task: TaskLoops, calls: Iterable[int]) -> list[int]:
         """Returns the finished rounds in which some steps were made."""
         rounds = [span for span in self._rounds(task) if span.loop.may_skip(span.call)]

@@ -6,6 +6,7 @@ A task's ``bound`` entries tell the conversation's next task what to mend, in th
 - ``lost``: for each new process that lacked the conversation, oldest first, the ``task`` and the ``turn`` that it
   has begun with, and the task ``before`` that. With ``is_later``, that one was not the conversation's first.
   With ``is_shared``, it may be another conversation's, since the agent keeps one history for all.
+  With ``is_unproved``, it may be another caller's, and is never spliced in.
 """
 
 from __future__ import annotations
@@ -54,12 +55,14 @@ class Lost(NamedTuple):
     Attributes:
         is_sent: the agent sends its model earlier turns, as far as is known. Otherwise it has none to lose.
         is_shared: its conversations share one history.
+        is_unproved: it may be another caller's.
     """
 
     loops: Sequence[Loop]
     message: str
     is_sent: bool = True
     is_shared: bool = False
+    is_unproved: bool = False
 
     @classmethod
     def of(cls, task: TaskLoops, before: TaskLoops, loss: Json) -> Lost:
@@ -72,7 +75,9 @@ class Lost(NamedTuple):
         )
         later = own or (loops if loss.get("is_later") or last > 0 else [])
         is_sent = not later or any(map(splices.has_history, later))
-        return cls(loops, "".join(task.messages[turn : turn + 1]), is_sent, "is_shared" in loss)
+        return cls(
+            loops, "".join(task.messages[turn : turn + 1]), is_sent, "is_shared" in loss, "is_unproved" in loss
+        )
 
     def is_missing_from(self, request: Transcript) -> bool:
         """Returns whether a request lacks it, although it would have it alone."""
@@ -151,7 +156,7 @@ class RunRequests:
             for message in task.messages:
                 request = splices.without_doubled_message(request, message)
         for lost in reversed(self._losses):
-            if lost.is_missing_from(request):
+            if not lost.is_unproved and lost.is_missing_from(request):
                 loop = lost.loops_for(request)[-1]
                 request = splices.with_history(request, loop, lost.message, is_first=lost.is_shared)
         return request

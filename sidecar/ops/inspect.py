@@ -28,7 +28,7 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import Outbox, Receiver
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import is_worker_journal, task_of_work
-from bridge.protection import LATE_USE_KEY, Protection, last_late_use
+from bridge.protection import LATE_TASK_KEY, LATE_USE_KEY, Protection, last_late_use
 from bridge.steps.attribution import REFUSED_KEY
 from bridge.workspace.steps import summary
 from sidecar.errors import ConfigError, SidecarError, StoreCorrupt
@@ -403,7 +403,7 @@ def show(
     handoff, problems = fold_valid_prefix(task, entries)
     parent, children = handoff.dispatched.get("parent"), handoff.calls.child_tasks() if handoff.calls else []
     files, commands = (file_steps(entries), command_steps(entries)) if handoff.calls else ([], [])
-    forks, protection = _forks(reader, handoff), protection_of(handoff, entries, late_uses(reader))
+    forks, protection = _forks(reader, handoff), protection_of(handoff, entries, late_uses(reader, task))
     refusal = refusal_notice(reader.value(REFUSED_KEY + task))
     if screen.json:
         screen.object(
@@ -486,9 +486,10 @@ def refusal_notice(at: str | None) -> str:
     return f"an effect that may be this task's was refused, first at {day(int(at))}; the log names its target"
 
 
-def late_uses(reader: JournalReader) -> dict[str, int]:
-    """Returns the times under ``LATE_USE_KEY``, by program."""
-    return {each: int(reader.value(LATE_USE_KEY + each) or 0) for each in reader.value_names(LATE_USE_KEY)}
+def late_uses(reader: JournalReader, task: str) -> dict[str, int]:
+    """Returns the times under ``LATE_USE_KEY`` by program, and a task's own by its id."""
+    keys = dict.fromkeys(reader.value_names(LATE_USE_KEY), LATE_USE_KEY) | {task: LATE_TASK_KEY}
+    return {name: int(reader.value(key + name) or -1) for name, key in keys.items()}
 
 
 def protection_of(

@@ -92,7 +92,7 @@ class _Summary:
     ) -> None:
         self._reader, self._handoff, self._entries, self._options = reader, handoff, entries, options
         self._history, self._rows = History(entries), call_log(entries).rows
-        self._protection = inspect.protection_of(handoff, entries, inspect.late_uses(reader))
+        self._protection = inspect.protection_of(handoff, entries, inspect.late_uses(reader, handoff.task_id))
         self._is_protected = self._protection is not None and self._protection.verdict == PROTECTED
         self._kills = [] if is_erased(entries) else self._history.interruptions
         refusal = inspect.refusal_notice(reader.value(REFUSED_KEY + handoff.task_id))

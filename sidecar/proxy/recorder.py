@@ -238,7 +238,16 @@ class Recorder:
             for run in runs:
                 await self.gate.note(run.token, Use(Verb.SENT, call.label, [Fact.NO_EFFECT]))
             is_kept = not runs and warm_up.describes_server(rules_of(call).describe(call))
-            await (self._lists.forward(request) if is_kept else request.forward())
+            await (self._lists.forward(request) if is_kept else self._forward_read(request))
+
+    async def _forward_read(self, request: StepRequest) -> None:
+        """Forwards a call without a run, and notes what start-up code downloads."""
+        process, call, texts = self.attribution.agent.process, request.call, list[str]()
+        if process.tokens or not warm_up.is_read(rules_of(call).describe(call)):
+            await request.forward()
+            return
+        await request._replace(on_answer=texts.append).forward()
+        process.note_load(call.target, "".join(texts[1:]))  # the first text has the headers
 
     async def _check_rehearsals(self, request: StepRequest) -> None:
         """Fails the rehearsal whose token is on an unattributed read, because the agent may remember the answer.

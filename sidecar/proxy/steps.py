@@ -449,6 +449,11 @@ class OpenStep:
     # --- Live steps. ---------------------------------------------------------------------------------------------
 
     async def _prepare(self, verdict: do.Prepare) -> on.Prepared:
+        is_new_effect = verdict.may_send and verdict.request.step.effect.guarded and not verdict.request.earlier
+        is_act = is_new_effect and "is_books" not in self.request.members
+        if is_act and not await self.run.conversation.may_act(self.call.target, True):
+            self.is_held = True
+            raise in_review()
         if self.files is not None and self.snapshot is None and self.is_own and not self.run.recorded_only:
             with self._unless_turn_ends(verdict.request.earlier):
                 await self._take_snapshot(self.files, verdict.request.earlier)

@@ -69,6 +69,8 @@ class UnattributedEffects:
             if isinstance(choice, rules.Candidate):
                 return await run_step(steps[candidates.index(choice)])
             if choice is rules.Choice.SEND:
+                if not all(await asyncio.gather(*(run.conversation.may_act(call.target, True) for run in runs))):
+                    raise in_review()
                 return await self._send(runs, request)
             if choice is rules.Choice.HOLD:
                 await asyncio.gather(*map(_hold, steps))

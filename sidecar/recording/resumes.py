@@ -160,6 +160,11 @@ class Resumes:
         """See ``ResumePlanner.has_loops``."""
         return any(loop.final_text for loop in (await self.loops(task)).loops)
 
+    async def untraced_tools(self, task: str, *, is_open: bool) -> set[str]:
+        """See ``ResumePlanner.untraced_tools``."""
+        loops, work = await self.read(task)
+        return work.untraced_tools(loops, await self.places(loops, work), loops.turn + (not is_open))
+
     async def asks_by_answering(self, task: str, *, is_waiting: bool) -> tuple[bool, bool]:
         """See ``ResumePlanner.asks_by_answering``."""
         loops, work = await self.read(task)

@@ -371,6 +371,8 @@ def _is_rarer_reason(trial, task, reason):
     if reason == "session_lost":
         stdio = any(word.get("transport") == "stdio" for word in trial.words.values())
         return stdio and any(kill.whom != "agent" for kill in trial.kills)
+    if reason == "stored_session":  # a conversation that was not given back
+        return _follows_unreplayable(trial, task)
     if reason == "workspace":  # a change just before the host's death, or those of a task that is in review
         return any(kill.whom == "both" for kill in trial.kills) or trial.questions.total() > 0
     if reason == "unknown_origin":  # the hook doubts work that a task does not await
@@ -438,6 +440,9 @@ def _tool_has_asked(trial, task):
 
 def _has_forgotten(trial, task):
     """Whether a task is flagged as having lost its conversation, and an earlier task could not be replayed."""
+    return any(key.endswith("/forgotten") for key in task.metadata) and _follows_unreplayable(trial, task)
+
+
+def _follows_unreplayable(trial, task):
     [tasks] = [each for each in trial.conversations if task in each]
-    is_flagged = any(key.endswith("/forgotten") for key in task.metadata)
-    return is_flagged and any(_is_unreplayable(trial, each) for each in tasks[: tasks.index(task)])
+    return any(_is_unreplayable(trial, each) for each in tasks[: tasks.index(task)])

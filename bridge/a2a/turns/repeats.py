@@ -94,8 +94,11 @@ class TaskRecord:
         decision: an operator's word on ``OPEN_QUESTION`` for the run that is about to begin, or "".
         left: its ``values`` entries that have the draws of the task before it.
         has_secrets: it has drawn a secret that a replay gives again.
-        doubts_history: it has asked for a review of a shared history.
-        may_forget: an operator has let it run without a shared history.
+        doubts_history: it has asked for a review of a lost conversation or shared history.
+        may_forget: an operator has let it run without those.
+        has_late_use: its agent has had an effect for it after it ended. No journal has that.
+        updated: the tables in which it has changed rows, and made none.
+        loaded: see ``AgentProcess``; that of its first run.
         unseen: the calls that stand for commands which have run past the sidecar.
     """
 
@@ -119,8 +122,12 @@ class TaskRecord:
     left: list[Json] = field(default_factory=list)
     doubts_history: bool = False
     may_forget: bool = False
+    has_late_use: bool = False
     has_secrets: bool = False
     unseen: set[int] = field(default_factory=set)
+    updated: set[str] = field(default_factory=set)
+    loaded: Mapping[str, int] = field(default_factory=dict)
+    _inserted: set[str] = field(default_factory=set)
     _may_open_context: bool = False
 
     @property
@@ -158,6 +165,8 @@ class TaskRecord:
         self.names_context |= _names(data.decode(errors="replace"), self.context)
         body = parse_stored(data)
         self._note_opening(body)
+        self._inserted.update(body.get("inserts", ()))
+        self.updated = self.updated.union(body.get("places", ())) - self._inserted
         self.doubts_history |= body.get("of") == "history"
         self.has_secrets |= body.get("phase") == CallPhase.VALUES and "secret" in body
         if body.get("phase") == CallPhase.FAILED:
@@ -195,6 +204,7 @@ class TaskRecord:
             phases = {each["step"]: each["phase"] for each in body.get("effects") or ()}
             self.decision = phases.get(OPEN_QUESTION, self.decision)
             self.may_forget |= self.doubts_history and phases.get(STORED_SESSION) == DONE
+            self.may_forget |= OPEN_QUESTION in phases  # that review names the loss too
         else:
             self.was_stopped |= "reason" in body and not self.is_asking
             self.is_asking &= "reason" in body or kind is Kind.CANCELED
@@ -204,6 +214,7 @@ class TaskRecord:
         self.references += message.get("referenceTaskIds") or ()
 
     def _bound(self, body: Json) -> None:
+        self.loaded = self.loaded if self.was_sent else body.get("loaded", {})
         self.was_sent = True
         if not body.get("fresh"):
             self.bound, self.context = body, body.get("context") or self.context
@@ -219,7 +230,7 @@ def replay_obstacle(
     Args:
         tasks: oldest first.
         repeatable: the items of ``record.repeatable``.
-        late_ms: when the agent last did something unrecorded for a task that had ended. No journal has that.
+        late_ms: when the agent last had a late effect whose task is not known.
         needs_hook: a task that the hook has not watched is an obstacle.
     """
     for task in tasks:
@@ -249,7 +260,7 @@ def _obstacle(task: TaskRecord, repeatable: Sequence[str], late_ms: int, *, need
         return "was not watched by the hook, so it may have had effects that are not recorded"
     if needs_hook and task.was_stopped:
         return "was stopped while it was working, and a replay would run past that point"
-    return "may have had an effect after it ended" if task.began_ms <= late_ms else ""
+    return "may have had an effect after it ended" if task.has_late_use or task.began_ms <= late_ms else ""
 
 
 def unchecked_uses(calls: CallLedger | None, repeatable: Sequence[str]) -> list[tuple[str, str]]:
@@ -267,6 +278,16 @@ def secret_obstacle(
         return (
             f"task {task.task_id} has drawn a secret, which a later turn may have used where nothing is recorded"
         )
+    return ""
+
+
+def load_obstacle(tasks: Sequence[TaskRecord], loaded: Mapping[str, int]) -> str:
+    """Returns why a replay would apply a write again to data that the agent has loaded at its start, or ""."""
+    for task in tasks:
+        tables = task.updated - task.calls.books
+        has_changed = (loaded[name] != task.loaded.get(name) for name in task.calls.affected & loaded.keys())
+        if not tables.isdisjoint(loaded) or any(has_changed):
+            return f"task {task.task_id} has changed data that the agent loads when it starts"
     return ""
 
 

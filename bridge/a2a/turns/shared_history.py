@@ -127,7 +127,8 @@ def to_search(names: Iterable[str], process: str) -> list[str]:
     return [*newest[: min(SEARCHED_MAX, newest.index(own[0]) if own else SEARCHED_MAX)], *own]
 
 
-def doubt_entry(obstacle: str) -> Json:
+def doubt_entry(obstacle: str, *, is_shared: bool = True) -> Json:
     """Returns the body of the ``call`` entry that asks for a review. Older readers take it for a session's."""
-    reason = f"the history that the agent shares among its conversations cannot be rebuilt, because {obstacle}"
+    history = "history that the agent shares among its conversations" if is_shared else "conversation"
+    reason = f"the {history} cannot be rebuilt" + (f", because {obstacle}" if obstacle else "")
     return {"phase": CallPhase.DOUBT, "call": 0, "reason": reason, "of": "history"}

@@ -21,6 +21,8 @@ RERUN_HEADER: Final = "dhp-rerun"
 """Tells the hook in the agent to fetch the ids that earlier runs sent out."""
 POLL_HEADER: Final = "dhp-poll"
 """Tells the hook that a request with a run's token only polls. No re-run makes the same number of those."""
+REHEARSAL: Final = "e" * 12
+"""Begins the token of a run that restores an earlier turn. The hook knows such a run by it."""
 
 _TRACEPARENT = re.compile(r"\s*[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-([0-9a-f]{2})", re.IGNORECASE)
 _STATED = re.compile(r"(?:^|,)\s*dhp=([0-9a-f]*)")
@@ -29,13 +31,13 @@ _DISTINCTIVE_LENGTH: Final = 12
 """A shorter message, such as "yes", may occur in any text by chance."""
 
 
-def run_token(name: str) -> str:
+def run_token(name: str, start: str = "") -> str:
     """Returns the token of a run: a trace id with a checksum.
 
     Any sidecar derives the same token from the run's name, also after a restart. The checksum tells the token of
     a run that the sidecar no longer knows from a trace that the agent began by itself.
     """
-    return _checked(sha256(name.encode()).hexdigest()[:24])
+    return _checked((start + sha256(name.encode()).hexdigest())[:24])
 
 
 def _checked(start: str) -> str:

@@ -271,7 +271,7 @@ class Console:
             record = request.state.record = await self._records.read(request.path_params["task"])
         record.forks = await self._records.forks(record)
         record.refusal = await self._records.refusal(record)
-        record.late_uses = await self._records.late_uses()
+        record.late_uses = await self._records.late_uses(record.row.task)
         which, before = request.query_params.get("entries", ""), _number(request.query_params, "before", 0)
         owner_gone = bool(record.entries) and record.entries[-1].fence.session in await self._hosts.dead_sessions()
         row = self._index.with_stuck_reason(record.row, owner_gone=owner_gone)

@@ -25,7 +25,7 @@ from bridge.lifecycle.deadletter import settled_by
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
-from bridge.protection import LATE_USE_KEY, Protection
+from bridge.protection import LATE_TASK_KEY, LATE_USE_KEY, Protection
 from bridge.steps.attribution import REFUSED_KEY
 from bridge.workspace.steps import summary
 from sidecar.errors import StoreError
@@ -313,10 +313,10 @@ class TaskRecords:
         """Returns the notice of a refused effect that may be a task's, or ""."""
         return refusal_notice(await self._store.get_value(REFUSED_KEY + record.row.task))
 
-    async def late_uses(self) -> dict[str, int]:
-        """Returns the times under ``LATE_USE_KEY``, by program."""
-        programs = await self._store.value_names(LATE_USE_KEY)
-        return {each: int(await self._store.get_value(LATE_USE_KEY + each) or 0) for each in programs}
+    async def late_uses(self, task: str) -> dict[str, int]:
+        """See ``inspect.late_uses``."""
+        keys = dict.fromkeys(await self._store.value_names(LATE_USE_KEY), LATE_USE_KEY) | {task: LATE_TASK_KEY}
+        return {name: int(await self._store.get_value(key + name) or -1) for name, key in keys.items()}
 
     def _read_locally(self, name: str) -> TaskRecord:
         with asyncio.Runner() as runner:

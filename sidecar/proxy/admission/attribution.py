@@ -22,6 +22,7 @@ from bridge.errors import FormatNewer
 from bridge.journal import Kind
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
+from bridge.protection import LATE_TASK_KEY
 from bridge.steps import attribution as rules
 from bridge.steps.attribution import REFUSED_KEY, Doubt, Finished, Suspect
 from sidecar.errors import AgentError, StoreError
@@ -438,8 +439,10 @@ class Attribution:
         run = self._runs.active.get(token)
         is_late = self._runs.ended.get(token) or token in self._runs.closed or (run and run.has_finished)
         if is_late and self._env.config.restores:
+            task = self._runs.tasks.get(token)
             with suppress(StoreError):
-                await self._store.put_value(self._agent.late_use_key, str(self._env.clock.wall_ms()))
+                key = LATE_TASK_KEY + task if task else self._agent.late_use_key
+                await self._store.put_value(key, str(self._env.clock.wall_ms()))
 
     def note_saved_write(self, token: str, path: str) -> None:
         """Warns if a replayed turn writes to the workspace too late to be undone.

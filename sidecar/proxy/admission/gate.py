@@ -14,6 +14,7 @@ agent's ``function`` that uses it. The answer may have:
 - ``idle``: no run is at work, so code without a run reports nothing until the next message.
 
 Code without a run names a table that it has written with ``changed=TARGET#TABLE`` and a ``verb``.
+Start-up code names one that it has read with the verb ``select``.
 
 A request that goes round the proxy, such as a WebSocket's handshake, is first named to ``GET /.dhp/direct?url=``,
 so that a cap can refuse a model's.
@@ -49,6 +50,7 @@ from bridge.admission import (
 from bridge.calls.identity.keys import COMMANDS
 from bridge.calls.stored.ledger import GATE_FORMAT, CallPhase
 from bridge.protection import is_effect
+from bridge.resume.losses import is_preventable
 from sidecar.agent_side.files import resolved
 from sidecar.config.options import authority
 from sidecar.errors import StoreError
@@ -106,6 +108,8 @@ class Gate:
         token = self._attribution.foreign.checked(self._attribution.token_of_caller(token))
         if action == "claimed":
             self.system.note_claim(name)
+        elif action == "changed" and report.get("verb") == "select":
+            self._attribution.agent.process.note_load(name)
         elif action == "changed":
             self._attribution.note_own_write(name, report.get("verb", ""))
             with suppress(CallRefused, StoreError):
@@ -418,6 +422,8 @@ class Gate:
             return {"refused": "its task is being handed to another sidecar"}
         with suppress(CallRefused, StoreError):
             if run is not None:
+                if is_preventable(use, answer) and not await run.conversation.may_act(use.target, False):
+                    return {"refused": "the agent lacks earlier turns, so the task waits for a review"}
                 await write(self._steps.journal(run))
                 return {}
             if (waiting := attribution.waiting(token)) and (journal := await self._waiting_journal(waiting)):

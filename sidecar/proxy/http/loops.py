@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 
 from bridge.calls.content.streams import events_of
 from bridge.calls.stored.ledger import RESUME_FORMAT, content_of
@@ -49,12 +50,18 @@ class LoopCall:
         self._step.run.conversation.has_called_model = True
         await self._resume.check_own_writes()
         if self._requests is not None and (is_kept := self._requests.remembers(request)) is not None:
-            self._step.run.conversation.on_history(is_kept)
+            self._step.run.conversation.on_history(
+                is_kept, partial(self._is_given_history, self._requests, request)
+            )
         self._step.is_extra = self._requests is not None and self._requests.places.is_extra(request)
         if self._history.resumes:
             if self._requests is not None and self._requests.places.lacks_memory(request):
                 await self._resume.require_review("memory")
             self.take_place()
+
+    def _is_given_history(self, requests: RunRequests, request: Transcript) -> bool:
+        spliced = requests.for_provider(request, self._resume.turn(requests), is_rerun=False)
+        return not self._is_signed and bool(requests.remembers(spliced))
 
     def take_place(self) -> None:
         """Lets the call take the recording in its place, if there is one."""

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
+from zlib import crc32
 
 from bridge.protection import LATE_USE_KEY
 from bridge.steps.history import OldSession
@@ -50,6 +51,7 @@ class AgentProcess:
         irreplaceable: up to two of the tasks whose turns its successor could not be given.
         restarts_for: the tasks that are moving its runs away, in order to restart it.
         own_writes: by ``TARGET#TABLE``, the verbs, in lower case, with which its code without a run has written.
+        loaded: the tables and servers that its start-up code has read, each with a checksum of the answers.
     """
 
     since: int
@@ -71,6 +73,11 @@ class AgentProcess:
     irreplaceable: set[str] = field(default_factory=set)
     restarts_for: set[str] = field(default_factory=set)
     own_writes: dict[str, set[str]] = field(default_factory=dict)
+    loaded: dict[str, int] = field(default_factory=dict)
+
+    def note_load(self, place: str, answer: str = "") -> None:
+        """Adds to ``loaded``."""
+        self.loaded[place] = crc32(answer.encode(), self.loaded.get(place, 0))
 
     def note_irreplaceable(self, task: str) -> None:
         """Notes such a task, or "" for another user's request. Of two, each task finds one that is not its own."""
@@ -184,14 +191,16 @@ class LocalAgent:
     def hook_members(self) -> Json:
         """The members of a new run's ``bound`` entry which say how its process is watched."""
         outlives = {} if self._env.is_supervised else {"outlives": True}
-        hook = {"hooked": True, **outlives} if self.process.is_hooked else {}
+        hook: Json = {"hooked": True, **outlives} if self.process.is_hooked else {}
+        if checksums := {place: checksum for place, checksum in self.process.loaded.items() if checksum}:
+            hook |= {"loaded": checksums}
         if (side := self._env.agent_side).is_unattached:
             return {**hook, "unattached": True}
         return {**hook, "home": side.home} if side.home else hook
 
     @property
     def late_use_key(self) -> str:
-        """Names the stored time at which the agent last did something unrecorded for a task that had ended."""
+        """Names the stored time at which the agent last did something unrecorded for an unknown, ended task."""
         return LATE_USE_KEY + self._env.config.program
 
     @property

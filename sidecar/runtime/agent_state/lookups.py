@@ -44,12 +44,14 @@ class AgentContext(NamedTuple):
         tasks: maps the agent's id to the public id, for the context's unfinished tasks.
         known: maps the public id to the agent's id, for all tasks that were looked up.
         views: the newest tasks of the context, wherever they ran; None if the store did not answer.
+        unproved: the newest of its tasks that the caller may not see and the agent's process has not had, or "".
     """
 
     name: str = ""
     tasks: Mapping[str, str] = {}
     known: Mapping[str, str] = {}
     views: Sequence[TaskView] | None = ()
+    unproved: str = ""
 
 
 Visibility = Callable[[Sequence[TaskView], Handoff], Awaitable[list[TaskView]]]
@@ -72,7 +74,8 @@ class ContextLookup:
             return AgentContext()
         is_private = is_authenticated(caller.principal)
         try:
-            views = await self._newest(named, handoff, caller, BINDING_LOOKUPS_MAX, int(self._env.config.restores))
+            found = await self._newest(named, caller, BINDING_LOOKUPS_MAX, int(self._env.config.restores))
+            views = await self._related(found, handoff)
             name, tasks, known = "", dict[str, str](), dict[str, str]()
             for view in views:
                 ended = has_ended(view)
@@ -86,19 +89,33 @@ class ContextLookup:
                         tasks[bound.task] = view.task_id
             if not name and (own := await usable_context(self._store, caller, named)) != named:
                 name = own
-            return AgentContext(name, tasks, known, views)
+            return AgentContext(name, tasks, known, views, await self._unproved(handoff.task_id, found, views))
         except StoreError:
             return AgentContext(private_id(caller, named) if is_private else "", views=None)
 
     async def tasks_in(self, context: str, handoff: Handoff, caller: Caller) -> Sequence[TaskView]:
         """Returns the caller's newest tasks and replies in a context, newest first. Raises the store's errors."""
-        return (
-            await self._newest(context, handoff, caller, RESTORED_TASKS_MAX, RESTORED_TASKS_MAX) if context else ()
-        )
+        return await self._related(await self.all_in(context, caller), handoff) if context else ()
 
-    async def _newest(
-        self, context: str, handoff: Handoff, caller: Caller, tasks_max: int, replies_max: int
-    ) -> list[TaskView]:
+    async def all_in(self, context: str, caller: Caller) -> Sequence[TaskView]:
+        """Like ``tasks_in``, with the tasks of credentials that are not proved to be the caller's."""
+        return await self._newest(context, caller, RESTORED_TASKS_MAX, RESTORED_TASKS_MAX) if context else ()
+
+    async def _unproved(self, own: str, views: Sequence[TaskView], visible: Sequence[TaskView]) -> str:
+        process = self._agent.process
+        for view in views if len(visible) < len(views) else ():
+            bound = await self.bindings.of(view.task_id, ended=has_ended(view))
+            if view.task_id != own and view in visible and bound.process == process.id:
+                break  # that turn has met the loss, and passes its notice on
+            if (
+                view not in visible
+                and view.task_id not in process.rehearsed
+                and bound.process not in ("", process.id)
+            ):
+                return view.task_id
+        return ""
+
+    async def _newest(self, context: str, caller: Caller, tasks_max: int, replies_max: int) -> list[TaskView]:
         query = ListQuery(context, page_size=min(tasks_max, _PAGE_SIZE))
         views, _, after = await self._store.list_tasks(query, caller, 0)
         while after is not None and len(views) < tasks_max:
@@ -109,8 +126,7 @@ class ContextLookup:
         for task in dict.fromkeys(row.task_id for row in sorted(rows, key=lambda row: -row.generation)):
             if len(replies) < replies_max and (view := await self._store.view(task)) and view.state == State.REPLY:
                 replies.append(view)
-        found = sorted([*views, *replies], key=lambda each: -each.status_at) if replies else views
-        return await self._related(found, handoff)
+        return sorted([*views, *replies], key=lambda each: -each.status_at) if replies else [*views]
 
     async def own_view(self, task: str, handoff: Handoff, caller: Caller) -> TaskView | None:
         """Returns a task's row if the task is the caller's own. Raises the store's errors."""

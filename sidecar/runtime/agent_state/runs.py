@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, Protocol
 from uuid import uuid4
 
 from bridge.a2a.task.journal_fold import message_of
-from bridge.calls.identity.attribution import run_token
+from bridge.calls.identity.attribution import REHEARSAL, run_token
 from bridge.calls.identity.keys import Call
 from bridge.calls.services.apis import MODELS
 from bridge.calls.spend import Spend
@@ -156,6 +156,10 @@ class ResumePlanner(Protocol):
         """Returns whether a later request can be searched for a task's answer."""
         ...
 
+    async def untraced_tools(self, task: str, *, is_open: bool) -> set[str]:
+        """Returns the tools that may have left nothing outside the agent. ``is_open`` omits the newest turn."""
+        ...
+
     async def asks_by_answering(self, task: str, *, is_waiting: bool) -> tuple[bool, bool]:
         """Returns whether each question of a task was just the end of a loop, and whether its agent stores all.
 
@@ -211,6 +215,10 @@ class CodingAgentCheck(Protocol):
 
 async def _has_no_coding_agents(*, awaits_report: bool = False) -> None:
     pass
+
+
+async def _always(_target: str, _is_step: bool) -> bool:
+    return True
 
 
 async def _never() -> bool:
@@ -315,7 +323,9 @@ class RunConversation:
         splices: returns that member of the task's ``bound`` entries; see ``bridge.resume.requests``.
         has_failed: the agent is ending the turn with a failure or a rejection.
         has_called_model: the run has sent a model a conversation.
-        on_history: is told whether a request has the turn before a loss.
+        on_history: is told whether a request has the turn before a loss, and whether a splice gives it that.
+        may_act: is given a new effect's target, and whether it is a step. If the agent lacks earlier turns, it
+            stops the run for a review and returns False. It raises the store's errors.
         on_prompt: is given the first model call's body, and whether the run may have read anything before that.
     """
 
@@ -325,7 +335,8 @@ class RunConversation:
     previous: str = ""
     on_prompt: Callable[[object, bool], Awaitable[None]] | None = None
     splices: Callable[[], Json] = dict
-    on_history: Callable[[bool], None] = lambda _: None
+    on_history: Callable[[bool, Callable[[], bool]], None] = lambda *_: None
+    may_act: Callable[[str, bool], Awaitable[bool]] = _always
     has_failed: bool = False
     has_called_model: bool = False
     _has_called: bool = False
@@ -641,6 +652,7 @@ class Runs:
     """The table of runs, by token. It stays empty unless ``Config.recording`` is set.
 
     Attributes:
+        tasks: the task of each recent run.
         ended: for recent runs that are not active, whether they finished by themselves.
         closed: those of them whose tasks have ended or are canceled, and so never run again.
         finished: those of them that finished by themselves, oldest first, without rehearsals.
@@ -668,6 +680,7 @@ class Runs:
         self.may_end_turn, self.outputs, self.server_ids = may_end_turn, outputs, server_ids
         self.active: dict[str, Run] = {}
         self.zombies = BoundedDict[str, Zombie](ZOMBIES_MAX)
+        self.tasks = BoundedDict[str, str](ENDED_MAX)
         self.ended = BoundedDict[str, bool](ENDED_MAX)
         self.closed = BoundedDict[str, None](ENDED_MAX)
         self.finished = BoundedDict[str, Finished](ENDED_MAX)
@@ -692,7 +705,7 @@ class Runs:
             run = Run(task, number, token_of_run(task, number), lambda: messages_of(handoff), journal)
             run.history = None if handoff.calls is not None and handoff.calls.has_calls else History(number)
         run.owner.halt, run.calls.on_closed = halt, self._end_between_turns
-        self.active[run.token] = run
+        self.active[run.token], self.tasks[run.token] = run, task
         self.on_change(run)
         self.zombies.pop(run.token, None)
         self.waiting.pop(run.token, None)
@@ -753,8 +766,8 @@ class Runs:
             task: the earlier task. The caller must have checked that it has the same creator.
             messages: the messages that the hidden run will be sent.
         """
-        run = Run(task, 0, run_token(uuid4().hex), lambda: messages, recorded_only=True)
-        self.active[run.token] = run
+        run = Run(task, 0, run_token(uuid4().hex, REHEARSAL), lambda: messages, recorded_only=True)
+        self.active[run.token], self.tasks[run.token] = run, task
         self.on_change(run)
         try:
             yield run

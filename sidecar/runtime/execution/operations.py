@@ -196,7 +196,7 @@ class AgentOperations:
         reason = await check.before_run(context.views, rerun=request.kind is RequestKind.RESUME)
         others = [each for each in context.views or () if each.task_id != handoff.task_id]
         previous = None if context.views is None else "".join(each.task_id for each in others[:1])
-        return EarlierTasks(reason, check.is_inherited, previous=previous, views=others)
+        return EarlierTasks(reason, check.is_inherited, previous=previous, views=others, unproved=context.unproved)
 
     def _adopt_rehearsal(self) -> None:
         """Continues a waiting task where the agent has run it again for a later one."""
@@ -260,7 +260,8 @@ class AgentOperations:
             run.conversation.turn, run.conversation.context = self._turn, lambda: self._viewer.context_id
             run.conversation.sessions = self.restorer.conversation
             run.conversation.splices = lambda: self.relay.splices
-            run.conversation.on_history = lambda is_kept: self.relay.note_history(is_kept)  # noqa: PLW0108
+            run.conversation.on_history = lambda *found: self.relay.note_history(*found)  # noqa: PLW0108
+            run.conversation.may_act = lambda *effect: self.restorer.may_act(self.relay, run, *effect)
             run.uses.note, run.uses.watched_files = self._agent.unrecorded.note_use, self.restorer.watched_files
             run.uses.note_call = self._agent.unrecorded.note_call
             run.processes.has_died = self._has_died

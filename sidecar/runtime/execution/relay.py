@@ -126,6 +126,7 @@ class Relay:
             name: value for name, value in (journal.handoff.bound or {}).items() if name in _OBSERVED
         }
         self.splices: Json = (journal.handoff.bound or {}).get("splices", {})
+        self._lost_turns = 0
         self._doubted_loss: Json | None = None  # a ``/forgotten`` notice that waits for the run's first prompt
         self._recipient: AgentProcess | None = None
         self._keys: list[KeyRow] = []
@@ -189,14 +190,23 @@ class Relay:
         self._notice_unrecorded |= member != self.splices
         self.splices = member
 
-    def doubt_loss(self) -> None:
-        """Holds the notice of a loss back until ``note_history``, since the agent may have stored its history."""
-        self._doubted_loss = self._notices.withdraw_forgotten()
+    @property
+    def loss(self) -> Json | None:
+        """The run's ``/forgotten`` notice, also while ``doubt_loss`` holds it back."""
+        return self._notices.forgotten or self._doubted_loss
 
-    def note_history(self, is_kept: bool) -> None:
-        """Notes whether the agent has sent its model the turn before a loss."""
+    def doubt_loss(self, turns: int) -> None:
+        """Holds the notice of a loss back until ``note_history``, since the model may yet get those turns."""
+        self._doubted_loss, self._lost_turns = self._notices.withdraw_forgotten(), turns
+
+    def note_history(self, is_kept: bool, is_spliced: Callable[[], bool] = bool) -> None:
+        """Notes whether the model gets the turn before a loss: from the agent, or else from a splice."""
         notice, self._doubted_loss = self._doubted_loss, None
-        if notice is not None and not is_kept:
+        if notice is None or is_kept:
+            return
+        if is_spliced():
+            self.note_restored({"mode": TRANSCRIPT, "turns": self._lost_turns})
+        else:
             self.note_forgotten(notice["reason"], notice.get("obstacle", ""))
 
     def note_other_worker(self, obstacle: str) -> None:

@@ -29,6 +29,9 @@ from bridge.forks.retries import RETRY
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.chosen_ids import public_id
+from bridge.lifecycle.states import State
+from bridge.protection import LATE_TASK_KEY
+from bridge.resume import losses
 from bridge.review import DONE
 from bridge.run.state import Request
 from bridge.step_kinds import database_of
@@ -82,6 +85,7 @@ class EarlierTasks(NamedTuple):
         before_ms: a fork, which has a context of its own, gets only the tasks that began before this time.
         previous: the newest of them; "" if there is none, and None if that is not known.
         views: the newest ones, newest first.
+        unproved: the newest task that the agent lacks and that may be another caller's, or "".
     """
 
     lost: str = ""
@@ -89,6 +93,7 @@ class EarlierTasks(NamedTuple):
     before_ms: int = 0
     previous: str | None = ""
     views: Sequence[TaskView] = ()
+    unproved: str = ""
 
 
 class _Conversation(NamedTuple):
@@ -153,6 +158,7 @@ class ConversationRestorer:
         self.replaying: _Replaying = lambda *_: nullcontext()
         self._rewind: Rewind | None = None
         self._expected: Sample | None = None  # of a history that the agent may have kept by itself
+        self._context_tasks: list[TaskRecord] | None = None  # read at the first effect of a run with a loss
 
     @property
     def _repeatable(self) -> Sequence[str]:
@@ -298,7 +304,7 @@ class ConversationRestorer:
         if earlier.is_inherited and self._agent.process.pool.has_several:
             is_needed = False  # the next worker may have some of those turns
         may_share = self._watches_history and (self._journal.handoff.attempts > 1 or bool(is_needed))
-        self._expected, self._earlier = None, earlier
+        self._expected, self._earlier, self._context_tasks = None, earlier, None
         self._is_first, self._previous = earlier.previous == "" and not references, earlier.previous or ""
         if not (self._env.config.restores and (is_needed or references or may_share)):
             if earlier.lost:
@@ -333,7 +339,35 @@ class ConversationRestorer:
         rehearsals, self._rehearsals = self._rehearsals, []
         differing = [run.task for run in rehearsals if run.rehearsal.has_differed]
         is_new_loss = self._begins_at_answer or (bool(earlier.lost) and not earlier.is_inherited)
-        await self.splices.note(relay, earlier.views, differing, is_new_loss=is_new_loss and self._mode == AUTO)
+        unproved = earlier.unproved if self._mode == AUTO else ""
+        if unproved and not relay.has_forgotten:
+            relay.note_forgotten(AGENT_RESTARTED, losses.UNPROVED)
+        is_new_loss &= self._mode == AUTO
+        await self.splices.note(relay, earlier.views, differing, unproved, is_new_loss=is_new_loss)
+
+    async def may_act(self, relay: Relay, run: Run, target: str, is_step: bool) -> bool:
+        """See ``RunConversation.may_act``."""
+        handoff, loss = self._journal.handoff, relay.loss
+        if self._mode != AUTO or handoff.fork or loss is None:
+            return True
+        if self._context_tasks is None:
+            context = handoff.dispatched.get("context") or ""
+            others = await self._in_order(await self._lookup.all_in(context, self._caller))
+            names = [*(view.task_id for _, view in others), handoff.task_id]
+            self._context_tasks = [await self._record(name, context) for name in names]
+        *earlier, own = tasks = self._context_tasks
+        lacks_task = any(task.was_sent and not self._holds(task) for task in earlier)
+        is_lost = lacks_task or self._begins_at_answer or bool(own.references)
+        if not is_lost or own.may_forget or losses.is_settled(tasks, self._holds):
+            return True
+        if losses.is_routine(target, tasks, is_step=is_step, is_doubted=not relay.has_forgotten):
+            return True
+        if run.is_wanted and handoff.state is State.RUNNING and not run.halting:
+            notices = [loss, *(task.bound.get("forgotten", {}) for task in reversed(earlier))]
+            obstacle = next((notice["obstacle"] for notice in notices if "obstacle" in notice), "")
+            self._write_doubt(obstacle, is_shared=False)
+            await run.stop()
+        return False
 
     @property
     def has_transcript(self) -> bool:
@@ -493,7 +527,12 @@ class ConversationRestorer:
         if not (obstacle or self._journal.handoff.has_own_context):
             later = [calls, *(each.calls for each in conversation.later)]
             obstacle = repeats.secret_obstacle(tasks, later, self._repeatable)
-        return obstacle or (repeats.memory_obstacle(conversation.tasks) if self._mode == AUTO else "")
+        if obstacle or self._mode != AUTO:
+            return obstacle
+        if tasks and not self._agent.link.ready:  # its start-up code may yet load something
+            raise AgentUnavailable("it is still starting")
+        loaded = self._agent.process.loaded
+        return repeats.memory_obstacle(conversation.tasks) or repeats.load_obstacle(tasks, loaded)
 
     def _explain(self, task: str, uses: repeats.Uses) -> None:
         """Logs what keeps a task from being replayed. The notice cannot name it, because clients read that."""
@@ -735,10 +774,11 @@ class ConversationRestorer:
     async def _may_need_review(self) -> bool:
         return not (await self._record(self._journal.task_id, "")).may_forget
 
-    def _write_doubt(self, obstacle: str) -> None:
+    def _write_doubt(self, obstacle: str, *, is_shared: bool = True) -> None:
         calls = self._journal.handoff.calls
         is_older = calls is None or calls.format < STORES_FORMAT
-        bodies = [*[FORMAT_ENTRY | {"format": STORES_FORMAT}] * is_older, shared_history.doubt_entry(obstacle)]
+        doubt = shared_history.doubt_entry(obstacle, is_shared=is_shared)
+        bodies = [*[FORMAT_ENTRY | {"format": STORES_FORMAT}] * is_older, doubt]
         self._journal.write([Draft(Kind.CALL, write(each)) for each in bodies])
 
     # --- MCP sessions. -------------------------------------------------------------------------------------------
@@ -786,6 +826,7 @@ class ConversationRestorer:
             record.apply(entry)
         if self._env.config.workspace.per_context:  # the sidecar has named the context to the agent
             record.opened_context = ""
+        record.has_late_use = bool(await self._store.get_value(LATE_TASK_KEY + task))
         self._has_read_own |= task == self._journal.task_id
         self._affected |= record.calls.affected
         for body in record.left:

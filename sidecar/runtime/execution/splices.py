@@ -8,12 +8,13 @@ from collections.abc import Sequence
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM
 from bridge.a2a.turns.shared_history import Served
+from bridge.resume.losses import changes_memory
 from bridge.resume.requests import with_loss, with_tasks
 from sidecar.errors import StoreError
 from sidecar.records import Caller, Json, TaskView
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup, has_ended
-from sidecar.runtime.agent_state.runs import POLL_S, Runs
+from sidecar.runtime.agent_state.runs import POLL_S, ResumePlanner, Runs
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.journals.journal import OwnedJournal
@@ -109,37 +110,51 @@ class ConversationSplices:
                 await asyncio.sleep(POLL_S)
 
     async def note(
-        self, relay: Relay, earlier: Sequence[TaskView], rehearsed: Sequence[str], *, is_new_loss: bool
-    ) -> None:
+        self, relay: Relay, earlier: Sequence[TaskView], rehearsed: Sequence[str], unproved: str, *,
+        is_new_loss: bool,
+    ) -> None:  # fmt: skip
         """Gives a new run its member ``splices``.
 
         Args:
             relay: that of the run.
             earlier: the caller's other tasks in the context, newest first.
             rehearsed: the tasks that the agent has just run again with other prompts.
+            unproved: see ``EarlierTasks``. A request is searched for that task's answer, but never given it.
             is_new_loss: the agent's process has had no turn of the conversation.
         """
         handoff, resumes = self._journal.handoff, self._resumes
         if resumes is None or self._is_compared or not self._config.stores_requests:
             return
-        member = relay.splices
+        member, may_get_turns = relay.splices, not is_new_loss
         try:
             if (shared := await self._shared()) is not None:
-                member, is_new_loss = shared, False
-                relay.doubt_loss()
+                member, is_new_loss, may_get_turns = shared, False, True
                 await self._await_earlier(member.get("tasks", []))
             elif earlier and not member:
                 member = (await self._lookup.bindings.of(earlier[0].task_id, ended=has_ended(earlier[0]))).splices
             has_calls = handoff.attempts > 1 and handoff.calls is not None and handoff.calls.has_calls
             member = with_tasks(member, [*rehearsed, *[handoff.task_id] * has_calls])
             loss = self._loss(relay, earlier) if is_new_loss and relay.has_forgotten else None
-            if loss is not None and await resumes.has_loops(loss["before"]):
-                member = with_loss(member, loss)
-                relay.doubt_loss()
+            foreign = {"task": handoff.task_id, "turn": 0, "before": unproved, "is_unproved": True}
+            for lost in filter(None, [loss, foreign if unproved else None]):
+                if may_get_turns := await resumes.has_loops(lost["before"]):
+                    member = with_loss(member, lost)
+            if relay.has_forgotten and may_get_turns and "lost" in member:
+                await self._doubt_loss(relay, resumes)
         except StoreError as error:
             text = "task %s: cannot read its earlier turns: %s"
             log.warning(text, handoff.task_id, error, extra=self._journal.log_extra())
         relay.note_splices(member)
+
+    async def _doubt_loss(self, relay: Relay, resumes: ResumePlanner) -> None:
+        """Lets the run's first prompt decide on the loss, unless a tool has kept something in the lost memory."""
+        own, shown = self._journal.task_id, relay.run.shown
+        views = await self._lookup.all_in(self._journal.handoff.dispatched.get("context") or "", self._caller)
+        others = [view.task_id for view in views if view.task_id != own]
+        for task in [*others, own] if shown.from_turn else others:
+            if changes_memory(await resumes.untraced_tools(task, is_open=task == own)):
+                return
+        relay.doubt_loss(len(others) + sum(bool(question.answer) for question in shown.questions))
 
     def _loss(self, relay: Relay, earlier: Sequence[TaskView]) -> Json | None:
         task, shown = self._journal.task_id, relay.run.shown

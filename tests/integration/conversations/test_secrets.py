@@ -27,6 +27,9 @@ async def test_a_killed_turn_keeps_earlier_tokens_unless_it_may_have_used_them_u
     await talk.say(f"one token:{talk.url}/orders")
     seen = talk.stage.send(talk.sidecar, f"two {talk.url}/v1/chat/completions {more} hold", contextId="c")
     await talk.kill_agent(seen)
+    if more:
+        assert (await talk.review(seen))["reason"] == "stored_session"
+        await talk.resolve(seen, "--yes")
     await talk.result(seen)
     _, forgotten = notices(await talk.stage.rpc(talk.sidecar, "GetTask", {"id": seen.task_id}))
     if more:

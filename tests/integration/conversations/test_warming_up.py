@@ -58,14 +58,14 @@ async def test_tsx_may_compile_a_module_during_a_task(talk, tmp_path, word):
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize(("word", "expected"), [("cached", "new 1"), ("recorded", "new 2")])
-async def test_a_restored_turn_fills_a_cache_unless_that_is_in_a_recorded_function(talk, word, expected):
+@pytest.mark.parametrize("word", ["cached", "recorded"])
+async def test_a_restored_turn_leaves_no_old_price_in_a_cache(talk, word):
     async with RawAgent(lambda exchange: exchange.answer(b"%d" % len(files.requests))) as files:
         await talk.begin()
         await talk.say(f"one {word}:{files.url}/price")
         await talk.kill()
         assert said(await talk.say("two")) == "one two"
-        assert said(await talk.say(f"new {word}:{files.url}/price", "other")) == expected
+        assert said(await talk.say(f"new {word}:{files.url}/price", "other")) == "new 2"
 
 
 @pytest.mark.matrix

@@ -241,7 +241,8 @@ class Handler(BaseHTTPRequestHandler):
         call = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         envelope, message = {"jsonrpc": "2.0", "id": call["id"]}, call["params"].get("message")
         named = message.get("taskId") if message else call["params"].get("id")
-        if (named or not message) and named not in tasks:
+        is_refused = "tokens" in TRAITS and "Authorization" not in self.headers
+        if is_refused or ((named or not message) and named not in tasks):
             self.answer({**envelope, "error": {"code": -32001, "message": "no such task"}})
         elif not message:
             self.answer({**envelope, "result": tasks[named]})

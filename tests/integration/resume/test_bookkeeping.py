@@ -5,6 +5,7 @@ from contextlib import closing
 
 import pytest
 
+from bridge.a2a.protocol.extension import RESTORED
 from sidecar.testing.processes import wait_for
 from tests.integration.local.conftest import SLOW_S
 from tests.integration.resume.conftest import is_flagged, said
@@ -72,7 +73,9 @@ async def test_the_model_gets_the_turns_that_cannot_be_replayed(shop, api):
     for number, said_before in ((2, "mail ann"), (4, "mail ann, pay 2, pay 3")):
         await shop.restart()
         task = await shop.answer(await shop.open(f"do pay:{number}"))
-        assert (said(task), is_flagged(task)) == (f"Turn {number} is done: {said_before}, pay {number}", True)
+        assert (said(task), is_flagged(task)) == (f"Turn {number} is done: {said_before}, pay {number}", False)
+        restored = task["metadata"][RESTORED]
+        assert (restored["mode"], restored["turns"]) == ("transcript", number - 1)
         assert (await shop.say(f"do pay:{number + 1}")).startswith(f"Turn {number + 1} is done: {said_before}")
     assert shop.mails == ["ann", "bob"]
 
@@ -98,7 +101,8 @@ async def test_a_turn_that_only_ends_with_input_required_needs_no_review(shop, s
         await shop.restart()
     await shop.open("do mail:bob pay:5", taskId=task)
     second = await shop.answer(task, after=first)
-    assert (said(second), is_flagged(second)) == ("Turn 2 is done: mail ann, mail bob, pay 5", store == "memory")
+    assert (said(second), is_flagged(second)) == ("Turn 2 is done: mail ann, mail bob, pay 5", False)
+    assert (RESTORED in second.get("metadata", {})) == (store == "memory")
     await shop.open("do pay:6", taskId=task)
     assert said(await shop.answer(task, after=said(second))) == "Turn 3 is done: mail ann, mail bob, pay 5, pay 6"
     assert (shop.mails, shop.payments, len(shop.calls)) == (["ann", "bob"], ["5", "6"], 7)
@@ -110,7 +114,8 @@ async def test_a_history_that_all_conversations_share_is_given_back(shop):
     await shop.say("do mail:bobby", "bob")
     shop.kills = [7]
     done = "is done: mail anne, mail bobby, mail eve, pay 5"
-    assert await shop.say("do mail:eve pay:5", "ann") == f"Turn 3 {done}"
+    task = await shop.answer(await shop.open("do mail:eve pay:5", "ann"))
+    assert (said(task), is_flagged(task)) == (f"Turn 3 {done}", False)
     assert await shop.say("do pay:6", "bob") == f"Turn 4 {done}, pay 6"
     assert await shop.say("do pay:7", "new") == f"Turn 5 {done}, pay 6, pay 7"
     assert (shop.mails, shop.payments, len(shop.calls)) == (["anne", "bobby", "eve"], ["5", "6", "7"], 11)
@@ -141,3 +146,34 @@ async def test_a_side_call_that_a_turn_has_lacked_does_not_fail_its_replay(shop)
     await shop.restart()
     task = await shop.answer(await shop.open("do checkout:now"))
     assert (shop.payments, is_flagged(task)) == (["tea"], False)
+
+
+@pytest.mark.parametrize("store", ["jsonl", "memory"])
+@pytest.mark.parametrize("kills", [True, False], ids=["kill", "control"])
+async def test_a_cart_that_a_tool_has_kept_in_memory_is_not_lost_silently(shop, store, kills):
+    await shop.begin(store)
+    await shop.say("do add:tea" if store == "jsonl" else "do add:tea mail:ann")
+    if kills:
+        await shop.restart()
+    assert (await shop.say("do wait:now")).startswith("Turn 2 is done: add tea")
+    task = await shop.open("do checkout:now")
+    if kills:
+        assert ((await shop.in_review(task))["reason"], shop.payments) == ("stored_session", [])
+    else:
+        assert (is_flagged(await shop.answer(task)), shop.payments) == (False, ["tea"])
+
+
+@pytest.mark.parametrize("store", ["jsonl", "memory"])
+async def test_a_renewed_token_gets_no_transcript_and_acts_only_on_a_kept_history(shop, store):
+    await shop.begin(store, "tokens")
+    shop.stage.web.headers["Authorization"] = "Bearer first"
+    await shop.say("do mail:ann")
+    await shop.restart()
+    shop.stage.web.headers["Authorization"] = "Bearer renewed"
+    task = await shop.open("do pay:5")
+    if store == "jsonl":
+        assert said(await shop.answer(task)) == "Turn 2 is done: mail ann, pay 5"
+        assert await shop.say("do pay:6") == "Turn 3 is done: mail ann, pay 5, pay 6"
+    else:
+        assert ((await shop.in_review(task))["reason"], shop.payments) == ("stored_session", [])
+        assert b"mail:ann" not in shop.calls[-1].raw

@@ -258,6 +258,7 @@ def test_a_late_effect_costs_the_conversation():
 def test_a_late_effect_counts_unless_it_is_another_programs(endpoint, expected):
     handoff = fold((Kind.BOUND, {"fresh": True, "endpoint": endpoint}))
     assert last_late_use(handoff, {"a": 1, "b": 2}) == expected
+    assert last_late_use(handoff, {handoff.task_id: 3}) == 3
 
 
 @pytest.mark.parametrize(("late", "verdict"), [([4], "protected_except"), ([4, 6], "protected")])

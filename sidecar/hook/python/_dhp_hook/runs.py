@@ -76,6 +76,7 @@ class Run:
 
     def __init__(self, token: str, scope: str = "", *, rerun: bool = False) -> None:
         self.token, self.scope, self.rerun = token, scope, rerun
+        self.is_rehearsal = token.startswith("e" * 12)  # see ``attribution.REHEARSAL`` in the sidecar's rules
         self.counters: dict[str, int] = {}
         self.recorded: dict[str, str] | None = None
         self.given: set[str] = set()

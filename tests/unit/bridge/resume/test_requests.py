@@ -374,6 +374,12 @@ def test_a_history_that_the_agent_has_kept_is_left_alone(asked):
     assert (requests.remembers(asked), sent(requests, asked)) == (True, asked)
 
 
+def test_a_turn_that_may_be_another_callers_is_looked_for_but_never_given():
+    requests, asked = after_loss(is_unproved=True), request(MORE)
+    assert (requests.remembers(asked), sent(requests, asked)) == (False, asked)
+    assert requests.remembers(request(TEA, DONE, MORE))
+
+
 def test_an_agent_that_sends_no_history_gets_none():
     killed, asked = Journal("more"), request(MORE)
     killed.loop(DONE, message="more")

@@ -14,6 +14,7 @@ from contextlib import ExitStack, suppress
 from contextvars import ContextVar
 
 from .. import proxy, runs
+from ..drawn import caches
 from ..lazy import TYPE_CHECKING, Any, Lazy
 from ..patching import Harmless, finish
 from ..uses import own_writes, reports, sockets
@@ -132,6 +133,8 @@ class Link:
         """Runs or replays a statement, and returns what the agent gets."""
         statement, is_open = sql.parse(operation.text, self._is_postgres), operation.in_transaction()
         kind, run = statement.kind, current_run()
+        if statement.only_selects and run is not None and run.rerun:
+            caches.note_read(run, str(operation.parameters()))
         if not is_open:
             self._note_idle(statement)
         elif self._passed and kind not in (sql.COMMIT, sql.ROLLBACK):
@@ -246,6 +249,9 @@ class Link:
     def _note_without_run(self, statement: sql.Statement) -> None:
         if statement.kind in (sql.WRITE, sql.MAY_WRITE, sql.SCRIPT, sql.STREAM_IN):
             sockets.before_use(self._target)
+        if statement.only_selects and not runs.has_served() and own_writes.is_own_code():
+            for table in re.findall(r"\b(?:from|join) (?:\w+\.)?(\w+)", statement.shown.lower()):
+                own_writes.report(self._target, table, "select", str)
         if statement.tables and statement.empties and not runs.has_served():
             _emptied.setdefault(self._target, set()).update(statement.tables)
 

@@ -12,6 +12,7 @@ from collections import deque
 from contextlib import nullcontext, suppress
 
 from .. import proxy, runs
+from ..drawn import caches
 from ..interfaces import require
 from ..lazy import TYPE_CHECKING, Any, Function, Lazy
 from ..patching import finish, wrap
@@ -155,6 +156,8 @@ class _Client:
         """Records commands, and keeps their replies. Returns False if they are to be sent unrecorded."""
         state, failures = _state_of(connection), list[Exception]()
         reads = redis.Reads(state.server, state.db, data, (*(each[0] for each in commands),))
+        if b"GET" in commands[0][0].upper():
+            caches.note_read(runs.current(), repr(commands[0][1:3]))
         outcome = None if state.watched is not None else reads.earlier()
         if state.watched is None and reads.may_pass:
             live = await self._exchange(connection, data, len(commands), failures)
@@ -200,6 +203,16 @@ def _commands_of(connection: Any, packed: Any) -> tuple[bytes, list[list[bytes]]
             if all(commands := redis.commands_in(data)):
                 return data, commands
     return b"", []
+
+
+def patch_cache(module: Any) -> None:
+    """Covers the client-side cache. No server would invalidate a replayed reply."""
+
+    @wrap(module.DefaultCache, "set")
+    def set_entry(original: Function, cache: Any, entry: Any) -> Any:
+        if (run := runs.current()) is not None and run.rerun:
+            caches.note_entry((id(cache), entry.cache_key), lambda: cache.delete_by_cache_keys([entry.cache_key]))
+        return original(cache, entry)
 
 
 def patch(module: Any) -> None:

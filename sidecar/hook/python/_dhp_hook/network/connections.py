@@ -20,7 +20,7 @@ from . import trust
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
-    from ..drawn import fresh
+    from ..drawn import caches, fresh
     from ..uses import reports, sockets
     from ..work import background
 
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     """Connects to the proxy, sends a request, and returns the connection with the head of the answer."""
 else:
     background = Lazy("work.background")
+    caches = Lazy("drawn.caches")
     fresh = Lazy("drawn.fresh")
     reports = Lazy("uses.reports")
     sockets = Lazy("uses.sockets")
@@ -289,6 +290,8 @@ def begin_round() -> None:
     """Calls ``reports.begin_round``. An adapter calls this when it has read the head of the proxy's answer."""
     with Harmless("an unrecorded use may be missing from its round"):
         reports.begin_round()
+        if runs.has_served():
+            caches.evict(runs.current())
 
 
 def added_headers(target: str, body: Any, supplied: Iterable[tuple[str, str]]) -> dict[str, str]:
@@ -297,6 +300,8 @@ def added_headers(target: str, body: Any, supplied: Iterable[tuple[str, str]]) -
     begin_round()
     if (run := runs.of_call()) is not None:
         run.note_call()
+        if run.rerun and not content_of(body):
+            caches.note_read(run, target)
         with Harmless("a call may not be recognized in a re-run"):
             headers = {name.lower(): value for name, value in supplied}
             if "dhp-run" not in headers:

@@ -1,4 +1,4 @@
-"""Reports the tables that start-up code and background loops change."""
+"""Reports the tables that start-up code and background loops change, and those that start-up code loads."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def is_own_code() -> bool:
 
 
 def report(target: str, name: str, verb: str, values: Callable[[], object]) -> None:
-    """Reports a write. The first ones between two messages show whether the table keeps the conversation."""
+    """Reports a use. The first writes between two messages show whether the table keeps the conversation."""
     if (count := reported.get((target, name, verb), 0)) < _SAMPLES_MAX:
         text = str(values())
         sample = text[:_SAMPLE_CHARS] + text[_SAMPLE_CHARS:][-_SAMPLE_CHARS:]

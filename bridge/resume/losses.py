@@ -1,0 +1,48 @@
+"""Decides whether a run may have an effect although its agent was not given the conversation's earlier turns."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+from bridge.a2a.turns.repeats import DRIVER, TaskRecord
+from bridge.admission import Admitted, Exempt, Fact, Use
+from bridge.resume.bookkeeping import covers_file
+
+UNPROVED: Final = "nothing proves that they were this caller's"
+_WORD: Final = re.compile(r"[A-Z]?[a-z]+")
+_CHANGES: Final = frozenset(
+    ("add", "append", "change", "choose", "clear", "put", "remember", "remove", "select", "set", "store", "update")
+)
+
+
+def changes_memory(tools: Iterable[str]) -> bool:
+    """Returns whether one of some tools, which have changed nothing outside the agent, is named for a change."""
+    return any(word.lower() in _CHANGES for tool in tools for word in _WORD.findall(tool))
+
+
+def is_preventable(use: Use, answer: Admitted | Exempt) -> bool:
+    """Returns whether a use is an unrecorded one that a known run is about to make."""
+    is_announced = Fact.SEEN not in use.facts and Fact.NO_RUN not in use.facts
+    return answer is Admitted.UNRECORDED and is_announced and not use.target.startswith(DRIVER)
+
+
+def is_settled(tasks: Sequence[TaskRecord], holds: Callable[[TaskRecord], bool]) -> bool:
+    """Returns whether a store keeps a conversation, or an operator has let this process go on without it."""
+    return any(task.calls.has_lasting_session or (task.may_forget and holds(task)) for task in tasks)
+
+
+def is_routine(target: str, tasks: Sequence[TaskRecord], *, is_step: bool, is_doubted: bool) -> bool:
+    """Returns whether a write may be part of keeping the conversation, and so is no act.
+
+    Args:
+        target: that of a step, or else a path, an address or a program.
+        tasks: those of the conversation.
+        is_step: the write is recorded.
+        is_doubted: the run's first prompt will show whether the agent has the turns. Until then, the agent may
+            be loading or saving them wherever it has written before.
+    """
+    if is_step:
+        return is_doubted and any(target in task.calls.affected for task in tasks)
+    return is_doubted or covers_file({place for task in tasks for place in task.calls.books}, target)
