@@ -58,8 +58,7 @@ class Fact(StrEnum):
     NO_EFFECT = auto()  # the request is a model call or a read
     PROTOCOL = auto()  # the request is a handshake, a request for a token, or telemetry
     REPEATABLE = auto()  # a command makes the use, and that command or the address is declared repeatable
-    NO_WORKSPACE = auto()  # a command writes the file, and no workspace saves it
-    REWRITTEN = auto()  # commands have written the file more than once, and no workspace saves it
+    NO_WORKSPACE = auto()  # a command writes the file, no workspace saves it, and repeats are allowed
     LEFT_RUNNING = auto()  # the command is an effect, and has left or used a background process
     UNOBSERVED = auto()  # nothing shows which files the command writes, and no workspace saves them
     OLD_ENTRY = auto()  # a release before the gate has journalled the use, without facts
@@ -146,7 +145,6 @@ class Admitted(Enum):
 
 FORGETS: Final = "its turns cannot be replayed, so a restarted agent forgets the conversation"
 _SENT_AGAIN: Final = "its task was not known, so a re-run sends it again, and its turn cannot be replayed"
-_RUNS_AGAIN: Final = "a re-run runs the commands that wrote it again, unless --workspace holds it"
 _NEEDS_REVIEW: Final = "its background process ends with the agent, so a re-run may need a review"
 _UNOBSERVED: Final = "they are not observed, so without --workspace a re-run may need a review of each"
 _ONLY_WHOLE: Final = "it calls a model and has effects that are not recorded, so its death needs a review"
@@ -344,7 +342,6 @@ RULES: Final = (
     Exempt("housekeeping", _ASSUMED, _is_housekeeping),
     Exempt("during-step", _ASSUMED, _has(Fact.DURING_STEP)),
     Exempt("other-writer", _ASSUMED, _has(Fact.UNCOUNTED)),
-    Exempt("unsaved-file", _ASSUMED, _has(Fact.REWRITTEN), _RUNS_AGAIN),
     Exempt("own-cache", _ASSUMED, _is_agents_cache, keeps_state=True),
     Exempt("ensured-directory", _ASSUMED, _has(Fact.ENSURED), keeps_state=True),
     Exempt("settings", _ASSUMED, _is_setting, FORGETS, keeps_state=True),

@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from bridge.a2a.turns.repeats import DRIVER, unrecorded_uses, unreplayable_uses
@@ -19,7 +19,7 @@ from bridge.jsontext import Json
 from bridge.lifecycle import answered
 from bridge.lifecycle.coverage import LEFT_OPEN, UNRECORDED, Use
 from bridge.lifecycle.handoff import Handoff
-from bridge.resume.bookkeeping import covers_database, covers_file
+from bridge.resume.bookkeeping import covers_database, covers_file, not_own
 
 PROTECTED, PROTECTED_EXCEPT, NOT_OBSERVED = "protected", "protected_except", "not_observed"
 REPLAY, RESUME, REVIEW, REPEAT = "replay", "resume", "review", "repeat"
@@ -146,6 +146,26 @@ def in_words(uses: Sequence[Use]) -> str:
     return ", ".join(map(" ".join, uses[:_NAMED_MAX])) + more
 
 
+def _is_books(use: Use, books: Collection[str], own_writes: Iterable[str]) -> bool:
+    return covers_file(books, use[1]) or covers_database(books, use[1], own_writes)
+
+
+def _recovery(handoff: Handoff, uses: Sequence[Use], *, is_observed: bool) -> str:
+    """Returns what a kill leads to if it comes now, or in a later model call."""
+    coverage, calls = handoff.coverage, handoff.calls or CallLedger()
+    if coverage.asks_review and (uses or not is_observed):
+        return REVIEW
+    repeated = [use for use in uses if not calls.has_loop or use in calls.before_loop]
+    repeated = [use for use in repeated if not _is_books(use, calls.books, calls.own_writes)]
+    repeated = [use for use in repeated if not (coverage.is_checked and use[1].startswith(DRIVER))]
+    stores = calls.stores if calls.has_loop else ()
+    if coverage.is_guarded and not_own(repeated, calls.books, calls.created, stores):
+        return REVIEW
+    if calls.resumed or (uses and calls.has_loop):
+        return RESUME
+    return REPEAT if uses and (repeated or not coverage.is_guarded) else REPLAY
+
+
 class Protection(NamedTuple):
     """A task's verdict.
 
@@ -191,8 +211,7 @@ class Protection(NamedTuple):
             if LEFT_OPEN not in functions
         }
         calls = handoff.calls or CallLedger()
-        recovery = RESUME if calls.resumed or (uses and calls.has_loop) else REPEAT if uses else REPLAY
-        recovery = REVIEW if coverage.asks_review and (uses or not is_observed) else recovery
+        recovery = _recovery(handoff, uses, is_observed=is_observed)
         return cls(
             verdict, uses, harmless, coverage.was_unattached, coverage.is_checked, costs, exemptions, options,
             recovery, sorted(calls.books), calls.resumed, sorted(calls.own_writes),
@@ -203,7 +222,7 @@ class Protection(NamedTuple):
         """The verdict in words."""
         if self.verdict == PROTECTED_EXCEPT and self.recovery == RESUME:
             return "protected by a resume, with these limits:"
-        if self.verdict == PROTECTED_EXCEPT and self.costs:
+        if self.verdict == PROTECTED_EXCEPT and (self.costs or self.recovery == REVIEW):
             return "protected, except for these:"
         is_sampled = self.verdict == NOT_OBSERVED and bool(self.uses)
         return (
@@ -269,9 +288,8 @@ class Protection(NamedTuple):
         return "system check: none, so the writes and connections of native code were not seen"
 
     def _remedy(self, use: Use) -> str:
-        is_books = covers_file(self.books, use[1]) or covers_database(self.books, use[1], self.own_writes)
-        if self.recovery == RESUME and is_books:
-            return "the agent's own bookkeeping, which a resume writes again"
+        if _is_books(use, self.books, self.own_writes):
+            return "the agent's own bookkeeping, which a re-run writes again"
         if self.recovery == RESUME:
             return _IN_A_LOOP + (
                 f". To record it, give the sidecar {self.options[use]}" if use in self.options else ""

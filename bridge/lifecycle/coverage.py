@@ -34,6 +34,7 @@ class Coverage:
 
     Attributes:
         asks_review: a sidecar with ``--unrecorded review`` has had the task, which binds every later owner.
+        is_guarded: the newest run's sidecar asks for a review before a re-run repeats an unrecorded write.
         is_hooked: the hook has watched a run.
         is_unconfirmed: the newest run has begun, and there is no sign of it yet.
         outlives: the newest run's agent goes on if its sidecar dies, and its hook can then report nothing.
@@ -52,6 +53,7 @@ class Coverage:
     """
 
     asks_review: bool = False
+    is_guarded: bool = False
     is_hooked: bool = False
     is_unconfirmed: bool = False
     outlives: bool = False
@@ -75,6 +77,11 @@ class Coverage:
         """Whether the newest run's hook has shown that a keeper ends its process with the sidecar."""
         return self.is_hooked and not (self.is_unconfirmed or self.outlives)
 
+    @property
+    def must_know_uses(self) -> bool:
+        """Whether a review depends on the journal having each unrecorded use before it happens."""
+        return self.asks_review or self.is_guarded
+
     def on_bound(self, body: Mapping[str, Any]) -> None:
         """Applies a ``bound`` entry."""
         self.was_unattached |= "unattached" in body
@@ -84,6 +91,7 @@ class Coverage:
         if body.get("fresh"):
             self._note_gap(holds=self.is_unconfirmed)
             self.is_unconfirmed, self.outlives = True, "outlives" in body
+            self.is_guarded = "guarded" in body
         if "hooked" in body:
             self.is_hooked, self.is_unconfirmed = True, False
         else:

@@ -6,8 +6,9 @@ pid file count too. The id of a task or a call is no evidence, and nor is the me
 
 A ``books`` entry names such ``places``. It also says which other written files are ``present`` or ``gone``. With
 ``background``, code that may work for any task has written to those places, unrecorded. ``own_writes`` are the
-tables that code without a run has written to. The intent of a write to a database has its ``places``, those that
-it ``inserts`` into, and ``is_books`` if all are known to be bookkeeping.
+tables that code without a run has written to. ``stores`` are the unrecorded servers to which the agent has a
+connection open at its first model call. The intent of a write to a database has its ``places``, those that it
+``inserts`` into, and ``is_books`` if all are known to be bookkeeping.
 """
 
 from __future__ import annotations
@@ -29,8 +30,10 @@ _ID_TAIL: Final = 12
 _OF_PROCESS: Final = re.compile(r".*[./](?:lock|lck|pid)")
 LEASE_MARKS: Final = (["heartbeat_at"], ["last_heartbeat"])
 """A row with the time of a heartbeat is a process's lock on a job."""
+SETTLED: Final = "settled"
 _OF_LOCKS: Final = re.compile(r"[#_](?:lock|lease|heartbeat)s?\Z")
 _TEMPORARY: Final = re.compile(r"\A\.?tmp\w*\Z|\.te?mp\b")
+_HIDDEN: Final = re.compile(r"(?:/[^/]+)*?/\.(?:local/[^/]+/|config/|cache/)?[^/]+(?=/)")
 _WRITES: Final = re.compile(r"(?i)\b(?:insert|update|delete|replace|merge)\b")
 _INSERTS: Final = re.compile(r"(?i)\s*insert\b")
 
@@ -46,10 +49,12 @@ def marks_of_reply(reply: Reply, asked: str) -> list[Mark]:
 
 
 def marks_of_message(message: Json) -> list[Mark]:
-    """Returns the evidence of a client's message: its id, its text and its form."""
+    """Returns the evidence of a client's message: its text, with its id and form or as an item of a chat."""
     name = str(message.get("messageId") or "")
     texts = (_plain_part(str(object_at(part).get("text") or "")) for part in message.get("parts") or ())
-    return [[name, max(texts, key=len, default=""), "parts"]] if len(name) >= _ID_MIN else []
+    text = max(texts, key=len, default="")
+    as_item: list[Mark] = [[text, '"role"', '"user"', '"content"']] if message else []
+    return [[name, text, "parts"], *as_item] if len(name) >= _ID_MIN else as_item
 
 
 def _plain_part(text: str) -> str:
@@ -85,7 +90,8 @@ def inserted_by(target: str, tables: Sequence[str], statements: Sequence[str]) -
 def repaired(inserted: Iterable[str], own_writes: Mapping[str, Collection[str]]) -> set[str]:
     """Returns the tables in which a task has made rows, and a new process has changed rows without being asked.
 
-    That is how an application repairs the jobs of a dead process, so they are its bookkeeping.
+    That is how an application repairs the jobs of a dead process, so they are its bookkeeping. A change that has
+    followed an effect has the verb ``SETTLED``, and is no evidence: it may mark an order as paid.
     """
     return {place for place in inserted if not {"update", "delete"}.isdisjoint(own_writes.get(place, ()))}
 
@@ -96,6 +102,20 @@ def indexes(places: Collection[str], written: Iterable[str]) -> set[str]:
     return {
         path for path in written if (directory := path.rpartition("/")[0]) in directories and "/." in directory
     }
+
+
+def not_own(
+    uses: Iterable[tuple[str, str]], places: Collection[str], created: Collection[str], stores: Collection[str]
+) -> list[tuple[str, str]]:
+    """Returns those uses outside tools that are not the application's own affair, and so must not be repeated.
+
+    A file is its own if a private directory holds both it and a place. Such a directory is hidden, or the task has
+    ``created`` it. A server is its own if it is among the ``stores``.
+    """
+    hidden = (found[0] for place in places if (found := _HIDDEN.match(place)))
+    private = [f"{directory}/" for directory in (*created, *hidden)]
+    shared = tuple(directory for directory in private if any(place.startswith(directory) for place in places))
+    return [(verb, name) for verb, name in uses if not (name in stores or name.startswith(shared))]
 
 
 def covers_database(places: Collection[str], target: str, own_writes: Iterable[str]) -> bool:

@@ -20,10 +20,11 @@ from typing import Any, Final, NamedTuple
 
 from bridge.admission import FILE_VERBS, Admitted, as_journalled, is_declared
 from bridge.advice import described
-from bridge.calls.stored.ledger import CallPhase
+from bridge.calls.stored.ledger import OPEN_QUESTION, CallLedger, CallPhase
 from bridge.journal import Kind
 from bridge.jsontext import Json
 from bridge.lifecycle.coverage import UNRECORDED, Use
+from bridge.lifecycle.handoff import Handoff
 from bridge.resume import bookkeeping
 from bridge.resume.draws import renumbered
 from bridge.resume.loops import Loop, ModelCall, TaskLoops
@@ -34,6 +35,7 @@ RESTARTS_MAX: Final = 2
 TURNED_AWAY_MAX: Final = 3
 _NAMED_MAX: Final = 20
 _DRIVER: Final = "the driver "
+_REPEAT: Final = "repeat"
 
 
 class Plan(NamedTuple):
@@ -128,6 +130,7 @@ class TaskWork:
     Args:
         repeatable: the items of ``record.repeatable``.
         home: see ``as_journalled``.
+        may_repeat: the operator has allowed unrecorded work to happen again.
 
     Attributes:
         places: the bookkeeping that the journal names.
@@ -139,6 +142,7 @@ class TaskWork:
 
     repeatable: Sequence[str] = ()
     home: str = ""
+    may_repeat: bool = False
     places: set[str] = field(default_factory=set)
     written: dict[str, None] = field(default_factory=dict)
     resumes: bool = False
@@ -168,6 +172,7 @@ class TaskWork:
         elif kind is Kind.RESOLVED:
             self._allowed |= self._asked_at
             for effect in body.get("effects") or ():
+                self._allowed |= {_REPEAT: position} if effect["step"] == OPEN_QUESTION else {}
                 step = self._steps.get(int(number) if (number := effect["step"][5:]).isdecimal() else 0)
                 if step is not None:
                     step.origin, step.is_settled = "", True
@@ -299,7 +304,7 @@ class TaskWork:
         }
         skipped = [span for span in rounds if span.call.call in dirty]
         dropped = {*dirty, *books, *self._inside(skipped, rounds), *self._not_its_own(strays, rounds)}
-        if (review := self._review(task, rounds, uses)) is not None:
+        if not self.may_repeat and (review := self._review(task, rounds, uses)) is not None:
             return Plan(review=review)
         dropped |= self._live_reads(dropped)
         sides = [loop.calls[0].call for loop in task.loops if not loop.uses_tools and has_loop]
@@ -316,6 +321,29 @@ class TaskWork:
             sorted(dirty), sorted(dropped - {*sides}), sides, sorted(withheld), sorted(omitted), names,
             sorted(places), files, repeats=repeats, renames=bool(self.turned_away), from_answer=self.from_answer,
         )  # fmt: skip
+
+    def review_of_repeats(
+        self, task: TaskLoops, places: Collection[str], handoff: Handoff, *, from_turn: bool
+    ) -> Json | None:
+        """Returns the review of the unrecorded work that a run would do again outside the rounds, or None.
+
+        Args:
+            task: its loops. ``plan`` has judged the finished rounds, and those of the newest turn.
+            places: from ``books``.
+            handoff: the task.
+            from_turn: the run is sent only the client's last answer.
+        """
+        coverage, calls = handoff.coverage, handoff.calls or CallLedger()
+        rounds = [span for span in self._rounds(task) if span.is_finished or span.loop.turn == task.turn]
+        since = max(self._allowed.get(_REPEAT, 0), self._suspended_at * from_turn)
+        uses = [use for at, use in self._uses if at > since and not _around(at, rounds)]
+        uses = [use for use in uses if not (coverage.is_checked and use[1].startswith(_DRIVER))]
+        uses = [use for use in uses if not self._is_books(use, places)]
+        if not (has_loop := any(loop.uses_tools for loop in task.loops)):  # a sample belongs to no round
+            sampled = (use for use in coverage.further if use in coverage.unreviewed)
+            uses += [use for use in sampled if not is_declared(use[1], self.repeatable)]
+        uses = bookkeeping.not_own(uses, places, calls.created, calls.stores if has_loop else ())
+        return review_of(uses, _REPEAT) if uses else None
 
     def _is_books(self, use: Use, places: Collection[str]) -> bool:
         if use[0] in FILE_VERBS:

@@ -97,6 +97,7 @@ class Findings(NamedTuple):
         directory: the agent's working directory; "" if the system shows none of its servers.
         cpu_s: the time that the look has taken.
         open_files: the files that the agent has open for writing, except locks that hold at most a pid.
+        connections: the TCP servers to which the agent has a connection.
     """
 
     writes: list[Write]
@@ -104,6 +105,7 @@ class Findings(NamedTuple):
     directory: str
     cpu_s: float
     open_files: tuple[str, ...] = ()
+    connections: tuple[str, ...] = ()
 
 
 class _Counters(NamedTuple):
@@ -203,7 +205,8 @@ class Footprint:
         open_files = tuple(
             _printable(path) for path, file in self._open.items() if not is_pid_file(path, file.stamp.size)
         )
-        return Findings(writes, addresses, self._directory * is_visible, time.thread_time() - began, open_files)
+        cpu_s = time.thread_time() - began
+        return Findings(writes, addresses, self._directory * is_visible, cpu_s, open_files, self._traffic.servers)
 
     def _evades_hook(self, pid: int) -> bool:
         return not self._has_hook or _has_native_code(pid)

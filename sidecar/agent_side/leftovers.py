@@ -36,11 +36,6 @@ class _Written(NamedTuple):
         return exists, is_file, not re.fullmatch(CACHES, self.path)
 
 
-def are_unchanged(left: Sequence[Sequence[Any]]) -> bool:
-    """Returns whether the absolute paths in ``Result.left`` are exactly as the command has left them."""
-    return all(holds(unescaped(path), time_ns, exactly=True) for path, time_ns in left)
-
-
 def time_of(path: str) -> int:
     """Returns a path's time as ``Result.left`` has it: 0 if it is missing, ``DIRECTORY`` for a directory."""
     try:

@@ -58,10 +58,14 @@ class Traffic:
 
     Args:
         ports: the ports on which the sidecar listens.
+
+    Attributes:
+        servers: the addresses of those over TCP.
     """
 
     def __init__(self, ports: frozenset[int]) -> None:
         self._ports = ports
+        self.servers: tuple[str, ...] = ()
         self._ignored: set[int] = set()  # the inodes of the sockets that lead to no other server
         self._sent: dict[int, int] = {}  # by inode, the number of segments with data
         self._listeners: dict[int, int] = {}  # by port, the inode
@@ -82,7 +86,9 @@ class Traffic:
                 else:
                     self._ignored.add(inode)
         before, self._sent = self._sent, {}
-        for each in self.outgoing(tables, (TcpState.ESTABLISHED, TcpState.CLOSE_WAIT), sockets):
+        connections = self.outgoing(tables, (TcpState.ESTABLISHED, TcpState.CLOSE_WAIT), sockets)
+        self.servers = tuple({str(row.remote) for row in connections if row.state == TcpState.ESTABLISHED})
+        for each in connections:
             self._sent[each.inode] = each.segments
             if each.segments != before.get(each.inode, 0):
                 found[each.inode] = str(each.remote)

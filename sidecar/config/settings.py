@@ -164,9 +164,10 @@ class Config:
         "callers, and let anyone read /cluster",
         flag="--insecure"
     )
-    unrecorded: Literal["rerun", "review"] = option(
-        "rerun", "what follows the loss of a run that used something unrecorded, or was not observed: rerun runs "
-        "the task again with a notice; review waits for an operator", flag="--unrecorded"
+    unrecorded: Literal["auto", "rerun", "review"] = option(
+        "auto", "what follows the loss of a run that used something unrecorded: auto waits for an operator if a "
+        "re-run would repeat it, and without run -- or --attach is rerun; rerun runs the task again with a "
+        "notice; review always waits, also if the run was not observed", flag="--unrecorded"
     )
     drain_s: float = option(
         25, "how long a stopping sidecar waits for its tasks to finish before it hands them over", unit="s",
@@ -247,6 +248,12 @@ class Config:
     def reviews_unrecorded(self) -> bool:
         """Whether a re-run that may repeat something unrecorded waits for an operator."""
         return self.unrecorded == "review" and not self.observes
+
+    @property
+    def guards_repeats(self) -> bool:
+        """Whether an unrecorded write happens again only after a review."""
+        is_auto = self.unrecorded == "auto" and self.has_keeper and self.recording and not self.observes
+        return is_auto or self.reviews_unrecorded
 
     @property
     def max_running(self) -> int:

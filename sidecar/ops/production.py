@@ -86,7 +86,9 @@ class ProductionCheck(NamedTuple):
         for text, trace in self.hook_failures.items():
             fix = "report it with this traceback; dhp-sidecar show TASK says whether a task is still protected"
             found.append(Gap("hook", f"{text}; in {trace}", fix))
-        if "unrecorded" not in config.explicit and not (config.gateway or config.observes):
+        if "unrecorded" not in config.explicit and not (
+            config.guards_repeats or config.gateway or config.observes
+        ):
             text = "nobody has chosen whether a re-run may repeat what is not recorded"
             found.append(Gap("reruns", text, "set unrecorded to review, or to rerun if a repeat does no harm"))
         try:

@@ -36,7 +36,7 @@ from sidecar.proxy.http.mcp_sessions import McpSessions
 from sidecar.proxy.http.parsing import CallParser
 from sidecar.proxy.http.performers import http_of
 from sidecar.proxy.http.refreshes import Refreshes
-from sidecar.proxy.http.second_runners import SecondRunners
+from sidecar.proxy.http.second_runners import MADE_AT_START, SecondRunners
 from sidecar.proxy.messages import (
     Reply,
     Request,
@@ -233,7 +233,7 @@ class Recorder:
             await request.forward()
         elif runs and call.effect.guarded:
             await self._unattributed.answer(runs, request)
-        else:
+        elif not (call.effect.guarded and await self._second_runners.answer_effect(request)):
             await self._check_rehearsals(request)
             for run in runs:
                 await self.gate.note(run.token, Use(Verb.SENT, call.label, [Fact.NO_EFFECT]))
@@ -282,7 +282,13 @@ class Recorder:
             await self.mcp.before_step(journal, driver, request)
             request = request if run.journal is None else self._guarded(run, request)  # a rehearsal sends no step
             async with secret_reuse.with_draws(self._values(journal), request) as checked:
-                await run_step(OpenStep(self._env, journal, driver, checked))
+                step = OpenStep(self._env, journal, driver, checked)
+                if await self._second_runners.may_have_made(run, step.call) and not driver.history.find(
+                    step.identity
+                ):
+                    step.held_members = {"because": MADE_AT_START}
+                    await step.hold()
+                await run_step(step)
         except CallRefused as refusal:
             if refusal.reason == "fenced" and not run.has_finished:
                 await self.attribution.note_refusal(run.token)

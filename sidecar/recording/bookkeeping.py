@@ -113,9 +113,11 @@ class Bookkeeping:
         return {"places": sorted(writes)} | ({"is_books": True} if writes and found == writes.keys() else {})
 
     async def check_files(self, journal: CallJournal, marks: RunMarks, *, is_end: bool = False) -> None:
-        """Journals which of a run's unrecorded files are bookkeeping, and which of the others exist."""
+        """Journals which of a run's unrecorded files are bookkeeping, which others exist, and its stores."""
         if (ledger := journal.ledger) is None:
             return
+        if not (ledger.has_loop or is_end):
+            note(journal, stores=journal.run.uses.connected - ledger.stores)
         written = (name for (verb, name), rule in ledger.rules.items() if verb in FILE_VERBS and not rule)
         if not (paths := [path for path in written if not bookkeeping.covers_file(ledger.books, path)]):
             return

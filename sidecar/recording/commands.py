@@ -10,10 +10,11 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from bridge.admission import FILE_VERBS
 from bridge.calls.identity.keys import COMMANDS, Effect
-from bridge.calls.stored.commands import result_in
-from bridge.calls.stored.ledger import COMMANDS_FORMAT, CallPhase, content_of
+from bridge.calls.stored.ledger import COMMANDS_FORMAT, CallLedger, CallPhase, content_of
 from bridge.lifecycle.coverage import NOT_SEEN, SEEN_LATE
+from bridge.resume.bookkeeping import covers_file
 from bridge.step_kinds import StepKind, kind_of_entry
 from bridge.steps.history import History
 from bridge.steps.kinds.command import PROCESSES
@@ -72,7 +73,6 @@ class RunCommands:
         shares_engine: the journal says that a coding agent has worked for this run or for another.
         agents: the steps of those that call a model, and so are part of the agent.
         model_calls, steps: how many of each the agent has asked for.
-        written: the paths that they have written, if there is no workspace.
         edits, servers: see ``Orders``; of all answers that have been read.
         named: the temporary files that belong to its replayed commands. The sidecar writes those.
         rewritten: the paths outside the snapshots that this run has set back to an earlier command's state.
@@ -88,7 +88,6 @@ class RunCommands:
         self.model_calls = self.steps = 0
         self._unread = self._maybe_unread = 0  # the calls that journal a shell whose order is not known
         self.may_be_bypassed = self.has_rewritten_more = False
-        self.written: set[str] = set()
         self.edits, self.servers = set[str](), set[str]()
         self.named: set[str] = set()
         self.rewritten: set[str] = set()
@@ -265,21 +264,10 @@ class RunCommands:
         if is_question:
             await self.journal_changes(journal)
 
-    async def writes_again(self, journal: CallJournal, history: History, taken: Recording) -> bool:
-        """Returns ``Situation.writes_again``, as it is when the run has taken its first recording of a command.
-
-        Raises:
-            CallRefused, StoreError: the journal cannot be read.
-        """
+    def writes_again(self, journal: CallJournal) -> bool:
+        """Returns ``Situation.writes_again``, as it is when the run takes its first recording of a command."""
         if self._writes_again is None:
-            found = self.may_be_bypassed or (journal.ledger is not None and journal.ledger.has_written)
-            for each in [taken, *(each for each in history.unused.values() if each.kind is StepKind.COMMAND)]:
-                ended = result_in(await journal.read(each.answer_at)) if each.answer_at and not found else None
-                if ended is None or (ended[0].has_more and not ended[0].host) or ended[0].is_running:
-                    found = True
-                    break
-                found = not await self._side.ask(leftovers.are_unchanged, ended[0].left)
-            self._writes_again = found
+            self._writes_again = self.may_be_bypassed or _repeats_files(journal.ledger or CallLedger())
         return self._writes_again
 
     async def notes(self, journal: CallJournal) -> tuple[Collection[tuple[int, str]], Collection[int]]:
@@ -298,6 +286,12 @@ class RunCommands:
                         gone = {each for each in gone if each[0] != body["call"]}
                 self._gone = gone
         return self._gone, self._late
+
+
+def _repeats_files(ledger: CallLedger) -> bool:
+    written = [path for (verb, path), rule in ledger.rules.items() if verb in FILE_VERBS and not rule]
+    is_skipped = ledger.resumed is not None and "repeats" not in ledger.resumed
+    return not (is_skipped or all(covers_file(ledger.books, path) for path in written))
 
 
 async def note_unrecorded(journal: CallJournal, use: str) -> None:

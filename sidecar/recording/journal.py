@@ -181,7 +181,7 @@ class CallJournal:
         if address not in run.uses.unrecorded and len(run.uses.unrecorded) >= ADDRESSES_MAX:
             address = FURTHER_ADDRESSES
         declaration = self._declaration("used", address)
-        must_commit = self.asks_review and not declaration
+        must_commit = not declaration and run.journal is not None and run.journal.handoff.coverage.must_know_uses
         is_new = bool(function) and not declaration and run.uses.note_function(address, function)
         is_journalled = address in run.uses.unrecorded and (declaration or ("used", address) in run.uses.of_round)
         if is_new or not is_journalled:

@@ -8,7 +8,8 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequen
 from contextlib import suppress
 from typing import Protocol
 
-from bridge.calls.stored.ledger import FORMAT_ENTRY, RESUME_FORMAT
+from bridge.calls.identity.keys import Effect
+from bridge.calls.stored.ledger import FORMAT_ENTRY, RESUME_FORMAT, CallPhase
 from bridge.forks.killed_runs import KilledJournal, Parsed
 from bridge.journal import CONTENT_BEGINS, TERMINAL, Draft, Kind
 from bridge.jsontext import parse_stored, write
@@ -78,9 +79,10 @@ class Resumes:
 
     async def read(self, task: str) -> tuple[TaskLoops, TaskWork]:
         """Returns a task's loops and its work."""
-        loops = TaskLoops(decompress)
-        work = TaskWork(self._env.config.record.rules().repeatable, self._env.agent_side.home or home())
-        entries = self._as_if_sent(task) if self._env.config.has_kills else self._entries(task)
+        config, loops = self._env.config, TaskLoops(decompress)
+        is_decided = config.unrecorded != "auto"  # ``review`` has asked before the run
+        work = TaskWork(config.record.rules().repeatable, self._env.agent_side.home or home(), is_decided)
+        entries = self._as_if_sent(task) if config.has_kills else self._entries(task)
         async for position, kind, body in entries:
             if kind in TERMINAL:
                 self._ended[task] = loops
@@ -155,6 +157,31 @@ class Resumes:
             text = "task %s: it resumes from the model's transcript, and skips %d finished rounds"
             log.info(text, journal.task_id, len(plan.skipped), extra=journal.log_extra())
         return [plan.entry(handoff.attempts)]
+
+    async def may_begin(self, journal: OwnedJournal, *, from_turn: bool) -> bool:
+        """See ``ResumePlanner.may_begin``."""
+        handoff, calls = journal.handoff, journal.handoff.calls
+        has_uses = handoff.coverage.further or (calls is not None and (calls.unrecorded or calls.outside))
+        is_decided = handoff.coverage.asks_review or handoff.cut or self._env.compares_prompts(handoff)
+        if handoff.attempts < 2 or is_decided or not (has_uses and self._env.config.guards_repeats):
+            return True
+        await journal.written()
+        loops, work = await self.read(journal.task_id)
+        review = work.review_of_repeats(loops, await self.places(loops, work), handoff, from_turn=from_turn)
+        if review is not None:
+            bodies = FORMAT_ENTRY | {"format": RESUME_FORMAT}, resume_entry(handoff.attempts, review=review)
+            journal.write([Draft(Kind.CALL, write(body)) for body in bodies])
+        return review is None
+
+    async def effects(self, task: str) -> dict[str, int]:
+        """Returns by key the position of the answer of each of a task's effects."""
+        keys, answers = dict[int, str](), dict[str, int]()
+        async for position, _, body in self._entries(task):
+            if body.get("phase") == CallPhase.INTENT and body.get("effect") == Effect.ONCE:
+                keys[body["call"]] = body.get("key", "")
+            elif body.get("phase") == CallPhase.ANSWER and body["call"] in keys:
+                answers[keys[body["call"]]] = position
+        return answers
 
     async def has_loops(self, task: str) -> bool:
         """See ``ResumePlanner.has_loops``."""

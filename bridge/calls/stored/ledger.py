@@ -246,6 +246,8 @@ class CallLedger:
         books: the places that are known to be bookkeeping.
         own_writes: the tables that code without a run has written to meanwhile.
         used_in_round: the names in ``outside`` that were journalled after the last model call.
+        before_loop: the verb and the name of each use from before the first model call that offers tools.
+        stores: the addresses among those to which the agent has kept a connection.
         is_copying: the task is a fork that lacks some of its original's entries, and so must not run.
     """
 
@@ -281,6 +283,8 @@ class CallLedger:
     books: set[str] = field(default_factory=set, kw_only=True)
     own_writes: set[str] = field(default_factory=set, kw_only=True)
     used_in_round: set[str] = field(default_factory=set, kw_only=True)
+    before_loop: set[tuple[str, str]] = field(default_factory=set, kw_only=True)
+    stores: set[str] = field(default_factory=set, kw_only=True)
     _asked: Json | None = None  # the review that a plan has asked for
     _is_planned: bool = False  # a plan has found that no resume skips ``unattributed``
     _is_fork: bool = False
@@ -293,6 +297,11 @@ class CallLedger:
     def tokens(self) -> int:
         """The task's spend."""
         return self.input_tokens + self.output_tokens
+
+    @property
+    def created(self) -> list[str]:
+        """The directories that the agent has made."""
+        return [name for verb, name in self.outside if verb == "created"]
 
     @property
     def has_command(self) -> bool:
@@ -381,6 +390,7 @@ class CallLedger:
     def _note_resume(self, body: Mapping[str, Any]) -> None:
         self.books.update(body.get("places", ()))
         self.own_writes.update(body.get("own_writes", ()))
+        self.stores.update(body.get("stores", ()))
         if "review" in body:
             self._asked, self._is_planned = body["review"] or None, not body["review"]
         elif body["phase"] == CallPhase.RESUME and not body.keys() & {"blamed", "turned_away"}:
@@ -408,10 +418,12 @@ class CallLedger:
             self.has_written |= body["change"].startswith("wrote")
         elif body["phase"] == CallPhase.UNRECORDED:
             self.unrecorded.add(body["address"])
+            self.before_loop.update(() if self.has_loop else [("used", body["address"])])
         else:
             verb, name = body["use"]
             self.outside[verb, name] = "may_store" in body
             self.used_in_round.add(name)
+            self.before_loop.update(() if self.has_loop else [(verb, name)])
             if self.rules.get((verb, name)) != "":  # a later exemption does not undo an unrecorded use
                 self.rules[verb, name] = body.get("rule")
 

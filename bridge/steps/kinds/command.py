@@ -134,6 +134,7 @@ class Situation(NamedTuple):
         is_late: those processes wrote output after the command's end, which the agent may have read.
         host: this machine.
         writes_again: there is no workspace, and the re-run will write files that the earlier run has written.
+        has_some_files: a file in ``Result.left`` is not among the ``missing``.
     """
 
     sends: bool = True
@@ -143,6 +144,7 @@ class Situation(NamedTuple):
     is_late: bool = False
     host: str = ""
     writes_again: bool = False
+    has_some_files: bool = False
 
 
 class Reuse(Enum):
@@ -155,12 +157,14 @@ class Reuse(Enum):
 
 def reuse(result: Result, now: Situation) -> tuple[Reuse, str]:
     """Returns what to do with a recording, and why it cannot simply be replayed."""
-    # An unobserved command's files are still on its machine, unless the re-run writes over them.
-    are_in_place = bool(result.host) and not now.writes_again
-    lacks_files = bool(now.missing) or (result.has_more and not (result.saved or are_in_place))
+    # The files that are not listed are still on their machine, unless the re-run writes over them.
+    lacks_files = bool(now.missing) or (result.has_more and not result.saved and now.writes_again)
+    would_write_twice = not result.saved and (now.has_some_files or now.writes_again)
     lacks = f"it has left {now.missing[0] if now.missing else 'files'}, which no snapshot has"
     if not now.sends:
-        must_run = lacks_files and not (result.saved or result.is_outside or result.is_running)
+        must_run = lacks_files and not (
+            result.saved or result.is_outside or result.is_running or now.has_some_files
+        )
         return (Reuse.RESTORE, lacks) if must_run else (Reuse.REPLAY, "")
     obstacles = {
         "the re-run differs from the earlier run, and so may its files": now.has_other_files,
@@ -169,7 +173,7 @@ def reuse(result: Result, now: Situation) -> tuple[Reuse, str]:
         "it was not observed, and may have left files on another machine": result.host not in ("", now.host),
         # ``rm -f out`` has done nothing the first time.
         "the files are not restored, so it may have more to do now": now.writes_again and not result.is_outside,
-        lacks: lacks_files and (result.is_outside or not result.saved),
+        lacks: lacks_files and (result.is_outside or would_write_twice),
     }
     if reason := next((text for text, holds in obstacles.items() if holds), ""):
         return Reuse.DISCARD, reason

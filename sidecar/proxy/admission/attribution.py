@@ -23,6 +23,7 @@ from bridge.journal import Kind
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.protection import LATE_TASK_KEY
+from bridge.resume.bookkeeping import SETTLED
 from bridge.steps import attribution as rules
 from bridge.steps.attribution import REFUSED_KEY, Doubt, Finished, Suspect
 from sidecar.errors import AgentError, StoreError
@@ -413,7 +414,8 @@ class Attribution:
 
     def note_own_write(self, place: str, verb: str) -> None:
         """Adds to ``AgentProcess.own_writes``."""
-        self._agent.process.own_writes.setdefault(place, set()).add(verb)
+        process = self._agent.process
+        process.own_writes.setdefault(place, set()).add(SETTLED if process.has_own_effect else verb)
 
     def note_passed(self, address: str) -> None:
         """Notes a connection that the proxy passes on unrecorded, for the runs that no hook watches."""
@@ -428,11 +430,11 @@ class Attribution:
         """Returns whether a run must use nothing that its journal lacks, because a review depends on that."""
         if (run := self._runs.active.get(token)) is not None:
             handoff = run.journal.handoff if run.journal is not None else None
-            return (
-                handoff is not None and handoff.coverage.asks_review and not (handoff.terminal or handoff.cancel)
-            )
+            if handoff is None or handoff.terminal or handoff.cancel:
+                return False
+            return handoff.coverage.must_know_uses
         is_given_up = self._runs.ended.get(token) is False and token not in self._runs.closed
-        return is_given_up and self._env.config.reviews_unrecorded
+        return is_given_up and self._env.config.guards_repeats
 
     async def note_late_use(self, token: str) -> None:
         """Stores that a run does something unrecorded although its journal has ended, if that is the case."""

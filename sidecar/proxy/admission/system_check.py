@@ -218,6 +218,9 @@ class SystemCheck:
             self.directory = found.directory or self.directory
             charges = [(run, uses + continued.get(run, [])) for run in runs]
             await asyncio.gather(*(self._charge(run, its_uses) for run, its_uses in charges if its_uses))
+            connected = set(chain.from_iterable(map(_keys, found.connections)))
+            for run in runs:
+                run.uses.connected = {address for address in run.uses.unrecorded if _key(address) in connected}
             if self._timer is not None:
                 self._timer.cancel()
             pause_s = max(PAUSE_S, min(found.cpu_s / CPU_SHARE, 10 * PAUSE_S))

@@ -9,7 +9,6 @@ import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
-from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from bridge.admission import Admitted, Fact, Policy, Use, Verb, admit
@@ -391,10 +390,8 @@ class CommandSession(LocalPerformer):
         is_write = kind in ("outside", "unsaved")
         if kind == "unsaved" and self._is_muted:  # it runs again for just these files
             return ""
-        facts = [
-            *[Fact.REPEATABLE] * is_declared,
-            *[Fact.NO_WORKSPACE] * (is_write and not self._config.saves_files),
-        ]
+        may_write_again = is_write and not (self._config.saves_files or self._config.guards_repeats)
+        facts = [*[Fact.REPEATABLE] * is_declared, *[Fact.NO_WORKSPACE] * may_write_again]
         target = address if kind == "connection" else escaped(use.get("path", self._root))
         made = Use(Verb.WROTE if is_write else Verb.USED, target, [Fact.STEP, *facts])
         if admit(made, Policy()) is not Admitted.STEP:
@@ -496,7 +493,7 @@ class CommandSession(LocalPerformer):
             self._recorder.gate.suggest_workspace(self._journal.run, "runs commands that may change files")
         await memory.reserve(memory.ANSWER_COPIES * len(self._output))
         body, self._output = result.body(bytes(self._output) + content), bytearray()
-        if self._journal is not None and result.saved:
+        if self._journal is not None:
             self._recorder.steps.commands(self._journal.run).track(self.call, self._root, result.left)
         is_large = len(body) > self._config.record.answer_bytes_max
         return Answer(body, command.CONTENT_TYPE, omitted=_TOO_LARGE if is_large else "")
@@ -525,18 +522,12 @@ class CommandSession(LocalPerformer):
         """Tells the gate what would keep a re-run from simply replaying this command; see ``command.reuse``."""
         if self._journal is None:
             return
-        note, written = self._recorder.gate.note, self._recorder.steps.commands(self._journal.run).written
         if result.servers or (result.is_running and self._uses):
             await self._note_lasting()
         if result.saved or command.is_declared(self._plan.identity.text, self._config.record.rules().repeatable):
             return
         if not self._is_observed:
-            await note(self.token, Use(Verb.STARTED, "commands", [Fact.UNOBSERVED]))
-        else:
-            paths = {str(Path(self._root, each[0])) for each in result.left}
-            for path in [*sorted(paths & written), *[self._root] * result.has_more]:
-                await note(self.token, Use(Verb.WROTE, path, [Fact.REWRITTEN, Fact.SEEN]))
-            written |= paths
+            await self._recorder.gate.note(self.token, Use(Verb.STARTED, "commands", [Fact.UNOBSERVED]))
 
     async def _note_lasting(self) -> None:
         """Tells the gate of an effect that depends on a process which a kill would end."""
@@ -692,18 +683,18 @@ class CommandSession(LocalPerformer):
         gone, late = await steps.commands(run).notes(journal) if needs_notes else ((), ())
         left = [each for each in result.left if (call, each[0]) not in gone]
         commands, driver = steps.commands(run), await steps.of(journal)
+        writes_again = not result.saved and commands.writes_again(journal)
         missing = await self._side.ask(
-            leftovers.missing, left, self._root, {*commands.rewritten}, exactly=not result.saved
+            leftovers.missing, left, self._root, {*commands.rewritten}, exactly=writes_again
         )
         missing += [each[0] for each in left if commands.has_rewritten_more and not each[0].startswith("/")]
-        if result.saved:
-            steps.commands(run).track(call, self._root, [each for each in left if each[0] not in missing])
+        commands.track(call, self._root, present := [path for path in left if path[0] not in missing])
         servers = [*result.servers, *[call] * result.is_running]
         return Situation(
             driver.facts.policy.sends,
             run.has_diverged and not (run.files is not None and await run.files.are_as_before(call)),
             missing, any((each, PROCESSES) not in gone for each in servers), call in late, self._host,
-            not result.saved and await commands.writes_again(journal, driver.history, recording),
+            writes_again, has_some_files=any(time_ns > leftovers.DIRECTORY for _, time_ns in present),
         )  # fmt: skip
 
     async def _run_muted(self, journal: CallJournal, recording: Recording) -> int | None:

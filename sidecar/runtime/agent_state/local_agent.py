@@ -50,6 +50,7 @@ class AgentProcess:
         unfinished: the open tasks of which it has had a run.
         irreplaceable: up to two of the tasks whose turns its successor could not be given.
         restarts_for: the tasks that are moving its runs away, in order to restart it.
+        has_own_effect: its code without a run has had an effect while an earlier process's task was open.
         own_writes: by ``TARGET#TABLE``, the verbs, in lower case, with which its code without a run has written.
         loaded: the tables and servers that its start-up code has read, each with a checksum of the answers.
     """
@@ -72,6 +73,7 @@ class AgentProcess:
     unfinished: dict[str, None] = field(default_factory=lambda: BoundedDict(REMEMBERED_MAX))
     irreplaceable: set[str] = field(default_factory=set)
     restarts_for: set[str] = field(default_factory=set)
+    has_own_effect: bool = False
     own_writes: dict[str, set[str]] = field(default_factory=dict)
     loaded: dict[str, int] = field(default_factory=dict)
 
@@ -194,6 +196,7 @@ class LocalAgent:
         hook: Json = {"hooked": True, **outlives} if self.process.is_hooked else {}
         if checksums := {place: checksum for place, checksum in self.process.loaded.items() if checksum}:
             hook |= {"loaded": checksums}
+        hook |= {"guarded": True} if self._env.config.guards_repeats else {}
         if (side := self._env.agent_side).is_unattached:
             return {**hook, "unattached": True}
         return {**hook, "home": side.home} if side.home else hook

@@ -152,6 +152,13 @@ class ResumePlanner(Protocol):
         """
         ...
 
+    async def may_begin(self, journal: OwnedJournal, *, from_turn: bool) -> bool:
+        """Returns False if a planned re-run would repeat an unrecorded write. The journal then asks for a review.
+
+        With ``from_turn``, the run is sent only the client's last answer.
+        """
+        ...
+
     async def has_loops(self, task: str) -> bool:
         """Returns whether a later request can be searched for a task's answer."""
         ...
@@ -397,6 +404,7 @@ class RunUses:
     Attributes:
         note, note_call: see ``note_use`` and ``note_call`` of ``UnrecordedWatch``.
         unrecorded: the addresses of the connections that are journalled as not recorded.
+        connected: those of them to which the agent had a connection at the system check's last look.
         functions: each of those addresses with an agent's function that has used it.
         browsing: the agent's functions that have opened a page in a browser.
         unmetered: the addresses among those that lead to a model.
@@ -413,6 +421,7 @@ class RunUses:
     note: Callable[[str, str, str], bool] = lambda _task, _verb, _name: False
     note_call: Callable[[Call], None] = lambda _: None
     unrecorded: set[str] = field(default_factory=set)
+    connected: set[str] = field(default_factory=set)
     functions: set[tuple[str, str]] = field(default_factory=set)
     browsing: dict[str, None] = field(default_factory=dict)
     unmetered: set[str] = field(default_factory=set)

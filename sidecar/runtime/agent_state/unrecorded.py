@@ -70,7 +70,7 @@ class UnrecordedWatch:
         is_harmless = is_declared(name, self._repeatable)
         self._note_used(lambda patterns: is_declared(name, patterns))
         if verb == "used" and not is_harmless and self._is_new(name):
-            then = "waits for a review" if self._env.config.reviews_unrecorded else "uses it again"
+            then = "waits for a review" if self._env.config.guards_repeats else "uses it again"
             text = f"{name} is not recorded, so a re-run {then}, unless a resume skips that tool"
             text += f". To protect it, {remedy((verb, name))}"
             log.warning("task %s: %s", task, visible(text, _LINE_MAX), extra={"task": task, "fence": 0})

@@ -231,6 +231,8 @@ class AgentOperations:
                     was_rehearsed = await restorer.restore(
                         self.relay, earlier, lambda: request.headers or self.client.headers()
                     )
+            if not await restorer.splices.may_begin(self.relay):
+                return on.InDoubt(do.Restore(request))
             await restorer.note_splices(self.relay, earlier)
             await self._restore_files(was_rehearsed=was_rehearsed)
         except HistoryLost:

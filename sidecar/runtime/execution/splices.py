@@ -54,6 +54,11 @@ class ConversationSplices:
             relay.note_repeats(self._config)
         return True
 
+    async def may_begin(self, relay: Relay) -> bool:
+        """See ``ResumePlanner.may_begin``."""
+        from_turn = relay.run.shown.from_turn
+        return self._resumes is None or await self._resumes.may_begin(self._journal, from_turn=from_turn)
+
     async def plan_from_answer(self) -> bool:
         """Like ``plan``, once it is known that the run is sent only the client's last answer."""
         return self._resumes is None or await self._resumes.plan(self._journal, from_answer=True)

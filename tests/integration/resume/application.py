@@ -3,12 +3,14 @@
 The settings are JSON: the ``model``, ``shop`` and ``mail`` servers, an ``api`` of ``wires``, and ``traits``.
 """
 
+import asyncio
 import fcntl
 import json
 import os
 import queue
 import socket
 import sqlite3
+import subprocess
 import sys
 import threading
 import time
@@ -26,6 +28,20 @@ LOG = os.open(DIRECTORY / "notes.log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 IS_RESTARTED = os.fstat(LOG).st_size > 0
 DATA = DIRECTORY / "data"
 histories, carts, tasks, busy = defaultdict(list), defaultdict(list), {}, set()
+TOOLS = (
+    "add",
+    "mail",
+    "write",
+    "insert",
+    "pay",
+    "stamp",
+    "checkout",
+    "delegate",
+    "wait",
+    "list",
+    "echo",
+    "settle",
+)
 unsaved, queued = [], queue.Queue()
 
 
@@ -89,6 +105,11 @@ def load():
     for trait, target in (("saver", keep_saving), ("queue", keep_working)):
         if trait in TRAITS:
             threading.Thread(target=target).start()
+    for order, item in sql("SELECT id, item FROM orders WHERE item != 'paid'") if "settles" in TRAITS else ():
+        post(SETTINGS["shop"], {"what": item, "order": order})
+        sql("UPDATE orders SET item = 'paid' WHERE id = ?", order)
+    if "registers" in TRAITS:
+        post(SETTINGS["shop"] + "/agents", {"what": "registered"})
     if "fails jobs" in TRAITS:
         sql("UPDATE jobs SET status = 'failed' WHERE status = 'running'")
     for job, context in (
@@ -112,7 +133,7 @@ def hold():
         time.sleep(600)
 
 
-def use(context, tool, what):
+def use(context, tool, what):  # noqa: C901
     """``what`` may end in ``!``, after which the first process waits to be killed."""
     if tool == "add":
         carts[context].append(what)
@@ -129,6 +150,20 @@ def use(context, tool, what):
         sql("INSERT INTO orders VALUES (?, ?)", str(uuid.uuid4()), what)
     elif tool in ("pay", "stamp"):
         post(SETTINGS["shop"], {"what": what, "id": str(uuid.uuid4())} | {"pid": os.getpid() * (tool == "stamp")})
+    elif tool == "settle":
+        for order, item in sql("SELECT id, item FROM orders WHERE item != 'paid'"):
+            post(SETTINGS["shop"], {"what": item, "order": order})
+            use(context, "wait", what)
+            sql("UPDATE orders SET item = 'paid' WHERE id = ?", order)
+    elif tool == "read":
+        what = subprocess.run(["cat", __file__], capture_output=True, check=True).stdout[:3].decode() + what
+    elif tool == "echo":
+        script = f"echo {what} >> ledger" + "; sleep 600" * (what == "slowly" and not IS_RESTARTED)
+        subprocess.run(["sh", "-c", script], cwd=DATA, check=True)
+    elif tool == "smtp":
+        mail = {"sender": "shop@shop.test", "recipients": [f"{what}@shop.test"], "hostname": "127.0.0.1"}
+        mail["start_tls"] = False
+        asyncio.run(__import__("aiosmtplib").send("Subject: tea", port=int(os.environ["SMTP_PORT"]), **mail))
     elif tool == "checkout":
         post(SETTINGS["shop"], {"what": "+".join(carts[context])})
     elif tool == "delegate":
@@ -147,11 +182,7 @@ def ask(items, tools, system="You run a shop."):
     return WIRE().ask(SETTINGS["model"], system, tools, items, model=model, stream="stream" in TRAITS)
 
 
-def loop(
-    context,
-    items,
-    tools=("add", "mail", "write", "insert", "pay", "stamp", "checkout", "delegate", "wait", "list"),
-):
+def loop(context, items, tools=TOOLS):
     while True:
         answer, text, calls = ask(items, tools)
         items += answer
@@ -171,7 +202,7 @@ def workflow(context):
     return use(context, "wait", ask([*items, WIRE().user(result)], [])[1] + "!")
 
 
-def turn(context, message):
+def turn(context, message):  # noqa: C901
     text, job = (
         message["parts"][0]["text"],
         message["messageId"] if "job by message" in TRAITS else str(uuid.uuid4()),
@@ -193,10 +224,18 @@ def turn(context, message):
     if "late title" in TRAITS and IS_RESTARTED:  # the first process would have made it after the turn
         with suppress(OSError):
             ask([WIRE().user(text)], [], "Write a title.")
+    for order in text.partition("\nfirst ")[2].split():
+        use(context, *order.split(":"))
+    if "no model" in TRAITS:
+        return "done"
     if "title" in TRAITS:
         threading.Thread(target=ask, args=[[WIRE().user(text)], [], "Write a title."]).start()
     context = "all" if "shared" in TRAITS else context
     save(context, [WIRE().user(text)])
+    if "chat" in TRAITS:
+        answer, said, _ = ask([*histories[context]], [])
+        save(context, answer)
+        return said
     said = workflow(context) if "workflow" in TRAITS else loop(context, [*histories[context]])
     if "mails after" in TRAITS:
         use(context, "mail", "receipt!")
