@@ -126,7 +126,7 @@ the agent:
 recording:
   --record-except HOST  let calls to this host pass unrecorded
   --no-record           record nothing: a re-run repeats every call
-  --unrecorded review   ask before a re-run repeats what is not recorded
+  --unrecorded rerun    let a re-run repeat what is not recorded, unasked
   --record NAME=URL     without a COMMAND: record the calls to this URL
   --record-port PORT    loopback port of the recording proxy (default: 8475;
                         with a COMMAND, a free one if that is taken)

@@ -6,9 +6,9 @@ pid file count too. The id of a task or a call is no evidence, and nor is the me
 
 A ``books`` entry names such ``places``. It also says which other written files are ``present`` or ``gone``. With
 ``background``, code that may work for any task has written to those places, unrecorded. ``own_writes`` are the
-tables that code without a run has written to. ``stores`` are the unrecorded servers to which the agent has a
-connection open at its first model call. The intent of a write to a database has its ``places``, those that it
-``inserts`` into, and ``is_books`` if all are known to be bookkeeping.
+tables that code without a run has written to in this round. ``stores`` are the unrecorded servers to which the
+agent has a connection open at its first model call. The intent of a write to a database has its ``places``, those
+that it ``inserts`` into, and ``is_books`` if all are known to be bookkeeping.
 """
 
 from __future__ import annotations

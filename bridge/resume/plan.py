@@ -15,6 +15,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from math import inf
 from typing import Any, Final, NamedTuple
 
@@ -152,12 +153,13 @@ class TaskWork:
     _events: list[tuple[int, int]] = field(default_factory=list)  # each model call of a run; call 0 ends a turn
     _unreceived: set[int] = field(default_factory=set)  # the positions of those whose answers no agent got
     _uses: list[tuple[int, Use]] = field(default_factory=list)
+    _used: set[Use] = field(default_factory=set)
     _steps: dict[int, _Step] = field(default_factory=dict)
     _asked: list[tuple[int, int]] = field(default_factory=list)  # each step of a run, by position
     _draws: dict[int, Collection[str]] = field(default_factory=dict)  # the keys in each entry
     _reads: list[int] = field(default_factory=list)
     _blamed: set[int] = field(default_factory=set)
-    _own_writes: set[str] = field(default_factory=set)
+    _own_writes: dict[int, set[str]] = field(default_factory=dict)  # by the number of the ``_events`` before them
     _present: set[str] = field(default_factory=set)
     _has_background: bool = False
     _asked_at: dict[str, int] = field(default_factory=dict)  # by cause, the last entry that asks for a review
@@ -188,6 +190,7 @@ class TaskWork:
         is_harmless = "repeatable" in body or is_declared(name, self.repeatable)
         if not is_harmless and as_journalled(verb, name, body.get("rule", ""), self.home) is Admitted.UNRECORDED:
             self._uses.append((position, (verb, name)))
+            self._used.add((verb, name))
             self.written |= {name: None} if verb in FILE_VERBS else {}
 
     def _apply_step(self, position: int, body: Mapping[str, Any]) -> None:
@@ -218,7 +221,7 @@ class TaskWork:
         elif phase == CallPhase.BOOKS:
             self.places.update(body.get("places", ()))
             self._present = self._present.union(body.get("present", ())).difference(body.get("gone", ()))
-            self._own_writes.update(body.get("own_writes", ()))
+            self._apply_own_writes(position, body.get("own_writes", ()))
             self._has_background |= "background" in body
         elif phase == CallPhase.RESUME and "review" in body:
             self._asked_at |= {body["review"]["cause"]: position} if body["review"] else {}
@@ -232,6 +235,12 @@ class TaskWork:
             self.places.update(body.get("places", ()))
             self._blamed.update(body.get("blamed", ()), body.get("skipped", ()))
 
+    def _apply_own_writes(self, position: int, tables: Sequence[str]) -> None:
+        """A table is reported after its use, and so perhaps in the next round."""
+        self._own_writes.setdefault(len(self._events), set()).update(tables)
+        for use in {("used", table.rpartition("#")[0]) for table in tables} & self._used:
+            self._uses.append((position, use))
+
     # --- The choice. ---------------------------------------------------------------------------------------------
 
     @property
@@ -239,7 +248,7 @@ class TaskWork:
         """The files, tables and keys that the task has written."""
         return {
             *self.written,
-            *self._own_writes,
+            *chain(*self._own_writes.values()),
             *(place for step in self._steps.values() for place in step.places),
         }
 
@@ -250,13 +259,12 @@ class TaskWork:
     def has_new_uses(self, places: Collection[str]) -> bool:
         """Returns whether the newest run's turn has done something unrecorded, other than bookkeeping."""
         began = max((at for at, call in self._events if not call), default=0)
-        uses = (use for at, use in self._uses if at > began and not use[1].startswith(_DRIVER))
-        return not all(self._is_books(use, places) for use in uses)
+        return any(at > began and not name.startswith(_DRIVER) for at, (_, name) in self._work(places))
 
     def skipped_uses(self, task: TaskLoops) -> list[Use]:
         """Returns the uses in the rounds that a resume skips."""
         skipped = [span for span in self._rounds(task) if span.call.call in task.skipped]
-        return [use for at, use in self._uses if _around(at, skipped) and not self._is_books(use, self.places)]
+        return [use for at, use in self._work(self.places) if _around(at, skipped)]
 
     def books(self, known: Collection[str], own_writes: Mapping[str, Collection[str]]) -> set[str]:
         """Returns the places of the task that are bookkeeping, given those that other tasks have shown."""
@@ -291,7 +299,7 @@ class TaskWork:
         is_changed = self._has_background or is_unsettled or self.is_touched(places, own_writes)
         if not (self.resumes or self.from_answer or is_changed or (has_loop and (self._uses or strays))):
             return None
-        uses = [(at, use) for at, use in self._uses if not self._is_books(use, places)]
+        uses = self._work(places)
         has_driver = any(name.startswith(_DRIVER) for _, (_, name) in uses)
         is_unseen = has_driver and not is_checked
         uses = [(at, use) for at, use in uses if not use[1].startswith(_DRIVER)]
@@ -336,19 +344,27 @@ class TaskWork:
         coverage, calls = handoff.coverage, handoff.calls or CallLedger()
         rounds = [span for span in self._rounds(task) if span.is_finished or span.loop.turn == task.turn]
         since = max(self._allowed.get(_REPEAT, 0), self._suspended_at * from_turn)
-        uses = [use for at, use in self._uses if at > since and not _around(at, rounds)]
+        uses = [use for at, use in self._work(places) if at > since and not _around(at, rounds)]
         uses = [use for use in uses if not (coverage.is_checked and use[1].startswith(_DRIVER))]
-        uses = [use for use in uses if not self._is_books(use, places)]
         if not (has_loop := any(loop.uses_tools for loop in task.loops)):  # a sample belongs to no round
             sampled = (use for use in coverage.further if use in coverage.unreviewed)
             uses += [use for use in sampled if not is_declared(use[1], self.repeatable)]
         uses = bookkeeping.not_own(uses, places, calls.created, calls.stores if has_loop else ())
         return review_of(uses, _REPEAT) if uses else None
 
-    def _is_books(self, use: Use, places: Collection[str]) -> bool:
+    def _work(self, places: Collection[str]) -> list[tuple[int, Use]]:
+        """Returns the uses that are no bookkeeping."""
+        return [(at, use) for at, use in self._uses if not self._is_books(at, use, places)]
+
+    def _is_books(self, position: int, use: Use, places: Collection[str]) -> bool:
+        """A database is judged by the tables of that round. If the round has changed no row, all count."""
         if use[0] in FILE_VERBS:
             return bookkeeping.covers_file(places, use[1])
-        return bookkeeping.covers_database(places, use[1], self._own_writes)
+        tables = self._own_writes.get(bisect_left(self._events, (position, 0)), set())
+        is_named = any(table.startswith(f"{use[1]}#") for table in tables)
+        return bookkeeping.covers_database(
+            places, use[1], tables if is_named else chain(*self._own_writes.values())
+        )
 
     def _rounds(self, task: TaskLoops) -> list[_Round]:
         """Returns the rounds of the loops that use tools, in every run that had them."""

@@ -265,10 +265,11 @@ class StepDrivers:
         return members, "is_books" in members and is_resumed
 
     async def note_own_write(self, runs: Sequence[Run], place: str, sample: str) -> None:
-        """Journals that code without a run writes to a table while some runs are at work. See ``judge_write``."""
+        """Journals, once in each round of some runs, that code without a run writes to a table."""
         await self.judge_write(runs, {place: sample})
         for journal in map(self.journal, runs):
-            if journal.ledger is not None and place not in journal.ledger.own_writes:
+            if journal.ledger is not None and ("changed", place) not in journal.run.uses.of_round:
+                journal.run.uses.of_round.add(("changed", place))
                 note(journal, own_writes=[place])
 
     async def retries_message(self, run: Run) -> bool:

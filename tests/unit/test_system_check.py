@@ -29,7 +29,7 @@ def test_a_closed_file_beside_an_open_database(effects, evidence, is_charged):
 async def test_a_run_is_charged_by_a_look_that_was_queued_before_its_release():
     config = SimpleNamespace(store_path=Path("/state/journal.db"), attaches=False)
     check = SystemCheck(SimpleNamespace(config=config, is_supervised=False), on_use := AsyncMock())
-    first, second = (Mock(uses=Mock(left_open=frozenset())) for _ in range(2))
+    first, second = (Mock(uses=Mock(left_open=frozenset(), unrecorded=())) for _ in range(2))
     looks = asyncio.Queue()
 
     def findings():

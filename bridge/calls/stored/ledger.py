@@ -245,9 +245,9 @@ class CallLedger:
         resumed: the body of the last ``resume`` entry that a run has begun with, or None.
         books: the places that are known to be bookkeeping.
         own_writes: the tables that code without a run has written to meanwhile.
-        used_in_round: the names in ``outside`` that were journalled after the last model call.
+        stores: the databases of those tables, and the servers to which the agent has kept a connection.
         before_loop: the verb and the name of each use from before the first model call that offers tools.
-        stores: the addresses among those to which the agent has kept a connection.
+        used_in_round: the names in ``outside`` that were journalled after the last model call.
         is_copying: the task is a fork that lacks some of its original's entries, and so must not run.
     """
 
@@ -389,8 +389,8 @@ class CallLedger:
 
     def _note_resume(self, body: Mapping[str, Any]) -> None:
         self.books.update(body.get("places", ()))
-        self.own_writes.update(body.get("own_writes", ()))
-        self.stores.update(body.get("stores", ()))
+        self.own_writes.update(tables := body.get("own_writes", ()))
+        self.stores.update(body.get("stores", ()), (table.rpartition("#")[0] for table in tables))
         if "review" in body:
             self._asked, self._is_planned = body["review"] or None, not body["review"]
         elif body["phase"] == CallPhase.RESUME and not body.keys() & {"blamed", "turned_away"}:

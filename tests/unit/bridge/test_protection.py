@@ -327,3 +327,22 @@ def test_effects_of_unknown_origin_wait_for_the_plan_of_a_resume():
     assert ledger.review()["reason"] == "unknown_origin"
     ledger.apply(call("resume", run=2, dropped=[7])[1])
     assert ledger.review() is None
+
+
+GUARDED = Kind.BOUND, {"fresh": True, "hooked": True, "checked": True, "guarded": True}
+
+
+@pytest.mark.parametrize(
+    ("entries", "recovery"),
+    [
+        ([REDIS], "review"),
+        ([REDIS, LOOP], "review"),
+        ([REDIS, call("books", stores=["cache:6379"]), LOOP], "resume"),
+        ([LOOP, REDIS], "resume"),
+        (JOBS, "replay"),
+        ([outside("used", "the driver lancedb")], "replay"),
+    ],
+)
+def test_by_default_a_use_outside_a_tool_leads_to_a_review(entries, recovery):
+    assert Protection.of(handoff := fold(GUARDED, *entries), HOME).recovery == recovery
+    assert handoff.coverage.must_know_uses

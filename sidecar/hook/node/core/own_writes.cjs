@@ -61,4 +61,9 @@ function reporterOf(target, text, parameters) {
   return () => writes.forEach(([table, verb]) => report(target, table, verb, [text, parameters]));
 }
 
-module.exports = { reported, reporterOf };
+/** Has each table reported at least once more. */
+function beginRound() {
+  for (const [key, count] of reported) reported.set(key, Math.min(count, SAMPLES_MAX - 1));
+}
+
+module.exports = { beginRound, reported, reporterOf };

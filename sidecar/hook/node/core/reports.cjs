@@ -48,6 +48,7 @@ function onMessage() {
  * @param {Run | null | undefined} run
  */
 function beginRound(run) {
+  ownWrites.beginRound();
   for (const answers of [withoutRun, ...(run ? [run] : runs.all()).map((affected) => byRun.get(affected))]) {
     if (!answers) continue;
     answers.ofRound.clear();

@@ -4,6 +4,8 @@ import pytest
 
 from bridge.calls.stored.ledger import CallLedger
 from bridge.journal import Kind
+from bridge.lifecycle.answered import Unobserved
+from bridge.lifecycle.handoff import Handoff
 from bridge.resume import bookkeeping
 from bridge.resume.transcript import Reply, ToolCall
 from tests.unit.bridge.resume.journals import Journal, body, called, result, said, user
@@ -242,7 +244,10 @@ def test_evidence_is_an_id_an_answer_or_the_whole_message():
     paying = bookkeeping.marks_of_reply(Reply("", [ToolCall("", "pay", {})], reply.ids), "")
     assert [bookkeeping.has_mark(f"call_abcdef123456 {text}", paying) for text in ("pay", "5")] == [True, False]
     echo = Reply("a pot of green tea", [ToolCall("", "order", "a pot of green tea")])
-    assert bookkeeping.marks_of_reply(echo, "") == bookkeeping.marks_of_message({"messageId": "1"}) == []
+    assert bookkeeping.marks_of_reply(echo, "") == bookkeeping.marks_of_message({}) == []
+    marks = bookkeeping.marks_of_message(message | {"messageId": "1"})
+    items = ['{"role": "user", "content": "one tea"}', '{"user": "ada", "content": "one tea"}', str(message)]
+    assert [bookkeeping.has_mark(text, marks) for text in items] == [True, False, False]
 
 
 def test_each_table_of_a_transaction_is_judged_by_its_own_values():
@@ -291,3 +296,61 @@ def test_a_background_loop_is_bookkeeping_if_all_its_tables_are(tables, is_cut):
     journal.use("sql:/app.db")
     journal.note("books", own_writes=tables)
     assert bool(journal.plan([MESSAGES]).review) == is_cut
+
+
+def test_a_background_write_counts_only_in_its_own_round():
+    def background(table):
+        journal.use("sql:/app.db")
+        journal.note("books", own_writes=[table])
+
+    journal = Journal()
+    work = {0: lambda: background(ORDERS), 1: lambda: background(MESSAGES)}
+    calls = journal.loop(called("add"), called("add"), work=work)
+    assert (journal.plan([MESSAGES]).skipped, journal.plan([MESSAGES]).review) == (calls[:1], None)
+    journal.note("books", own_writes=[ORDERS])
+    assert journal.plan([MESSAGES]).review["cause"] == "cut"
+
+
+def repeats(journal, *places, from_turn=False, sampled=()):
+    handoff = Handoff.absent("T")
+    handoff.calls, handoff.coverage.is_checked = CallLedger(), True
+    for _, kind, entry in journal.steps:
+        if kind is Kind.CALL and not entry["call"]:
+            handoff.calls.apply(entry)
+    handoff.coverage.on_record(Unobserved(sampled))
+    loops, work = journal.read(repeatable=["cache"])
+    return (work.review_of_repeats(loops, places, handoff, from_turn=from_turn) or {}).get("places", [])
+
+
+@pytest.mark.parametrize("has_loop", [False, True])
+def test_work_outside_the_rounds_needs_a_review_unless_it_is_the_applications_own(has_loop):
+    journal, history = Journal(), ["/srv/7/log/chat.jsonl", "/home/a/.app/chats/7.json", "/srv/chat.jsonl"]
+    journal.note("outside", use=["created", "/srv/7"], rule="directory")
+    for path in ("/srv/7/index", "/home/a/.app/usage", "/home/a/.shop/ledger", "/srv/ledger", *history):
+        journal.use(path, "appended to")
+    for address in ("db:27017", "mail:25", "the driver lancedb"):
+        journal.use(address)
+    journal.note("books", stores=["db:27017"])
+    if has_loop:
+        journal.loop(called("mail"), None, work={0: lambda: journal.use("queue:5672")})
+    found = repeats(journal, *history, sampled=("cache:11211", "10.0.0.7:22"))
+    others = ["mail:25"] if has_loop else ["db:27017", "mail:25", "10.0.0.7:22"]
+    assert found == ["/home/a/.shop/ledger", "/srv/ledger", *others]
+
+
+@pytest.mark.parametrize("effects", [[], [{"step": "open_question"}]], ids=["review", "question"])
+def test_an_operators_word_covers_the_uses_before_it(effects):
+    journal = Journal()
+    journal.use("mail:25")
+    if not effects:
+        journal.note("resume", review={"cause": "repeat"})
+    journal.add(Kind.RESOLVED, effects=effects)
+    journal.use("queue:5672")
+    assert repeats(journal) == ["queue:5672"]
+
+
+def test_a_run_that_gets_only_the_last_answer_repeats_no_earlier_turn():
+    journal = Journal()
+    journal.use("mail:25")
+    journal.answer_question("yes")
+    assert (repeats(journal), repeats(journal, from_turn=True)) == (["mail:25"], [])

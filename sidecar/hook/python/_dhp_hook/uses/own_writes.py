@@ -19,6 +19,11 @@ def is_own_code() -> bool:
     return not is_exempt and runs.current() is None and runs.current_request() is None
 
 
+def begin_round() -> None:
+    """Has each table reported at least once more."""
+    reported.update({key: min(count, _SAMPLES_MAX - 1) for key, count in [*reported.items()]})
+
+
 def report(target: str, name: str, verb: str, values: Callable[[], object]) -> None:
     """Reports a use. The first writes between two messages show whether the table keeps the conversation."""
     if (count := reported.get((target, name, verb), 0)) < _SAMPLES_MAX:

@@ -11,6 +11,7 @@ import sys
 from .. import proxy, runs, system, variables
 from ..lazy import TYPE_CHECKING, Any
 from ..patching import PACKAGES, Refused, past_wrappers
+from . import own_writes
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -58,6 +59,7 @@ def begin_round() -> None:
     It is called when the request leaves, and again when its answer begins: a use in between may be journalled
     before the call's intent. A call without a run may be any run's.
     """
+    own_writes.begin_round()
     own = runs.current()
     affected = runs.known() if own is None else [own]
     for run in affected:
