@@ -14,6 +14,7 @@ from bridge.a2a.turns.repeats import DRIVER, unrecorded_uses, unreplayable_uses
 from bridge.admission import FORGETS, Admitted, Basis, Exempt, Verb, as_journalled, is_declared
 from bridge.admission import settings_directory as settings_directory  # noqa: PLC0414 - released here
 from bridge.advice import described, repeatable_option
+from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.calls.stored.ledger import CallLedger
 from bridge.jsontext import Json
 from bridge.lifecycle import answered
@@ -146,6 +147,14 @@ def in_words(uses: Sequence[Use]) -> str:
     return ", ".join(map(" ".join, uses[:_NAMED_MAX])) + more
 
 
+def is_seen_otherwise(use: Use, handoff: Handoff) -> bool:
+    """Returns whether a use only begins work that the journal shows: a driver's, or a coding agent's."""
+    verb, name = use
+    if verb == Verb.STARTED:
+        return is_coding_agent([name]) and handoff.calls is not None and handoff.calls.has_calls
+    return handoff.coverage.is_checked and name.startswith(DRIVER)
+
+
 def _is_books(use: Use, books: Collection[str], own_writes: Iterable[str]) -> bool:
     return covers_file(books, use[1]) or covers_database(books, use[1], own_writes)
 
@@ -157,7 +166,7 @@ def _recovery(handoff: Handoff, uses: Sequence[Use], *, is_observed: bool) -> st
         return REVIEW
     repeated = [use for use in uses if not calls.has_loop or use in calls.before_loop]
     repeated = [use for use in repeated if not _is_books(use, calls.books, calls.own_writes)]
-    repeated = [use for use in repeated if not (coverage.is_checked and use[1].startswith(DRIVER))]
+    repeated = [use for use in repeated if not is_seen_otherwise(use, handoff)]
     stores = calls.stores if calls.has_loop else ()
     if coverage.is_guarded and not_own(repeated, calls.books, calls.created, stores):
         return REVIEW

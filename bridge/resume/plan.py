@@ -26,6 +26,7 @@ from bridge.journal import Kind
 from bridge.jsontext import Json
 from bridge.lifecycle.coverage import UNRECORDED, Use
 from bridge.lifecycle.handoff import Handoff
+from bridge.protection import is_seen_otherwise
 from bridge.resume import bookkeeping
 from bridge.resume.draws import renumbered
 from bridge.resume.loops import Loop, ModelCall, TaskLoops
@@ -345,7 +346,7 @@ class TaskWork:
         rounds = [span for span in self._rounds(task) if span.is_finished or span.loop.turn == task.turn]
         since = max(self._allowed.get(_REPEAT, 0), self._suspended_at * from_turn)
         uses = [use for at, use in self._work(places) if at > since and not _around(at, rounds)]
-        uses = [use for use in uses if not (coverage.is_checked and use[1].startswith(_DRIVER))]
+        uses = [use for use in uses if not is_seen_otherwise(use, handoff)]
         if not (has_loop := any(loop.uses_tools for loop in task.loops)):  # a sample belongs to no round
             sampled = (use for use in coverage.further if use in coverage.unreviewed)
             uses += [use for use in sampled if not is_declared(use[1], self.repeatable)]

@@ -340,6 +340,8 @@ GUARDED = Kind.BOUND, {"fresh": True, "hooked": True, "checked": True, "guarded"
         ([REDIS, call("books", stores=["cache:6379"]), LOOP], "resume"),
         ([LOOP, REDIS], "resume"),
         (JOBS, "replay"),
+        ([call("outside", use=["started", "claude"], rule=""), INTENT], "replay"),
+        ([call("outside", use=["started", "deploy"], rule=""), INTENT], "review"),
         ([outside("used", "the driver lancedb")], "replay"),
     ],
 )
