@@ -1,7 +1,7 @@
 // Like agent.py, with Node's ways to start a command.
 import { exec, execSync, spawn, spawnSync } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
-import { appendFileSync, existsSync, readFileSync } from 'node:fs';
+import { appendFileSync, openSync, existsSync, readFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { connect } from 'node:net';
 import { text } from 'node:stream/consumers';
@@ -9,8 +9,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { connect as connectSecurely } from 'node:tls';
 
 const [NOTES, CONTROL] = process.argv.slice(2);
+const LOG = openSync(`${NOTES}/notes.log`, 'a');
 const note = (what, members) =>
-  appendFileSync(`${NOTES}/notes.log`, `${JSON.stringify({ what, pid: process.pid, ...members })}\n`);
+  appendFileSync(LOG, `${JSON.stringify({ what, pid: process.pid, ...members })}\n`);
 
 const pool = {};
 let runs = 0;

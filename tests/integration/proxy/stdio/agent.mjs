@@ -1,6 +1,6 @@
 // The twin of agent.py, with the TypeScript SDK of MCP.
 import { randomUUID } from 'node:crypto';
-import { appendFileSync, existsSync } from 'node:fs';
+import { appendFileSync, openSync, existsSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { json } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -9,7 +9,8 @@ import { StdioClientTransport } from '@modelcontextprotocol/sdk/client/stdio.js'
 import { ListRootsRequestSchema } from '@modelcontextprotocol/sdk/types.js';
 
 const [cwd, port, command, ...args] = process.argv.slice(2);
-const note = (what) => appendFileSync(`${cwd}/notes.log`, `${JSON.stringify({ what, pid: process.pid })}\n`);
+const LOG = openSync(`${cwd}/notes.log`, 'a');
+const note = (what) => appendFileSync(LOG, `${JSON.stringify({ what, pid: process.pid })}\n`);
 
 async function connect() {
   const env = { ...(existsSync(`${cwd}/inherit`) && process.env), ACCOUNT: 'ann' };
