@@ -116,7 +116,9 @@ async def test_a_keeper_that_is_told_to_stop_lets_the_task_finish(bench):
 async def test_the_workspace_and_its_outer_repository_are_restored(bench, victim):
     commit = "git add -A; git -c user.name=A -c user.email=a@example.com commit -q --allow-empty -m One"
     subprocess.run(f"git init -q; mkdir app; {commit}", shell=True, cwd=bench.files, check=True)
-    await bench.start("--record-commands", "off", attached=True, directory=bench.files / "app")
+    await bench.start(
+        "--record-commands=off", "--record-repeatable=sh", attached=True, directory=bench.files / "app"
+    )
     await bench.send({"sh": f"echo line >> notes; {commit}"}, "hold")
     await bench.seen.close()
 

@@ -75,7 +75,7 @@ async def reasons(bench, task=None):
 async def test_a_run_whose_cli_is_killed_runs_again_in_the_same_process(bench, agent, how, number):
     if not shutil.which(agent[0]) or (how == "unwaited" and sys.platform != "linux"):
         pytest.skip("needs Node, or /proc")
-    await bench.start(agent=agent)
+    await bench.start(f"--record-repeatable={bench.outside}/pids", agent=agent)
     await bench.send({"sh": [waiting_cli(bench)], "how": how})
     cli, child = await processes_of_cli(bench)
 
@@ -90,7 +90,7 @@ async def test_the_next_sidecar_watches_a_cli_that_has_outlived_the_last_one(ben
     wait = f"until [ -e {bench.stage.directory}/go ]; do sleep 0.01; done"
     turn = f"curl -so /dev/null $url; echo $$ >> {bench.outside}/pids; {wait}; echo whole"
     cli = program(bench, "codex", f"#!/bin/sh\nwhile read url; do {turn}; done\n")
-    await bench.start(attached=True, workspace=False)
+    await bench.start(f"--record-repeatable={bench.outside}/pids", attached=True, workspace=False)
     await bench.send({"sh": cli, "how": "kept", "line": f"{bench.url}/first"})
     await bench.end()
     [process] = await processes_of_cli(bench)
@@ -164,7 +164,7 @@ async def test_a_call_that_outlives_its_cli_and_its_run_is_not_sent(bench, megab
     wait = f"until [ -e {bench.stage.directory}/go ]; do sleep 0.01; done"
     pay = f"exec {sys.executable} -ISu {script} {bench.url}/pay > {bench.outside}/sent"
     cli = program(bench, "codex", f"#!/bin/sh\necho $$ >> {bench.outside}/pids\n{wait}\n{pay}\n")
-    await bench.start()
+    await bench.start(f"--record-repeatable={bench.outside}/pids,{bench.outside}/sent")
     await bench.send({"sh": [cli], "how": "run"})
     [process] = await processes_of_cli(bench)
     keeper = psutil.Process(bench.sidecar.notes("start")[-1]["pid"]).parent()

@@ -250,7 +250,7 @@ for _ in range(3):
 
 async def test_a_run_that_is_given_up_loses_its_open_tunnel_and_gets_no_other(bench, company):
     bench.before = company.variables
-    await bench.start("--record-commands", "off", workspace=False)
+    await bench.start("--record-commands", "off", "--unrecorded", "rerun", workspace=False)
     program = shlex.join([sys.executable, "-I", "-c", KEEPS_TUNNEL, company.shop, f"{bench.stage.directory}/go"])
     await bench.send({"sh": "true"})  # a conversation that cannot be restored keeps the process alive
     await bench.results()

@@ -18,7 +18,7 @@ from tests.matrix import matrix
     ),
 )
 async def test_a_question_that_may_have_outlived_the_agent_needs_a_review(talk, agent, store):
-    await talk.begin(agent=agent, store=store)
+    await talk.begin(*["--unrecorded=rerun"] * (store == "journal"), agent=agent, store=store)
     asked = await talk.say("buy ask")
     await talk.kill()
     seen = talk.stage.send(talk.sidecar, "no", taskId=asked["id"])
@@ -67,8 +67,8 @@ async def test_an_operator_who_has_cleared_the_question_lets_the_task_begin_agai
 
 
 @pytest.mark.parametrize(("agent", "store"), matrix([("python", "log"), ("python", "memory"), ("node", "log")]))
-async def test_a_log_or_an_effect_after_the_answer_needs_no_review(talk, agent, store):
-    await talk.begin(agent=agent, store=store)
+async def test_a_log_or_an_effect_after_the_answer_is_no_open_question(talk, agent, store):
+    await talk.begin("--unrecorded=rerun", agent=agent, store=store)
     asked = await talk.say("buy ask")
     seen = (
         talk.stage.send(talk.sidecar, f"no mail:{talk.port} hold", taskId=asked["id"])

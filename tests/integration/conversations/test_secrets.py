@@ -23,7 +23,7 @@ async def test_a_token_in_a_row_is_restored(talk, tmp_path):
 @pytest.mark.parametrize("agent", matrix(["node", "python"]))
 @pytest.mark.parametrize("more", ["", "write:a"])
 async def test_a_killed_turn_keeps_earlier_tokens_unless_it_may_have_used_them_unseen(talk, agent, more):
-    await talk.begin(agent=agent)
+    await talk.begin("--unrecorded=rerun", agent=agent)
     await talk.say(f"one token:{talk.url}/orders")
     seen = talk.stage.send(talk.sidecar, f"two {talk.url}/v1/chat/completions {more} hold", contextId="c")
     await talk.kill_agent(seen)
@@ -54,7 +54,7 @@ async def test_a_rerun_that_differs_sends_nothing_with_an_earlier_turns_secret(t
     matrix([("python", "memory", "--not-done"), ("node", "memory", "--not-done"), ("python", "server", "--done")]),
 )
 async def test_a_nonce_is_not_replayed_if_its_ciphertext_may_be_unrecorded(talk, tmp_path, agent, store, choice):
-    await talk.begin(agent=agent, store=store)
+    await talk.begin("--unrecorded=rerun", agent=agent, store=store)
     await talk.kill_agent(seen := talk.stage.send(talk.sidecar, f"one seal:{talk.url}/index hold", contextId="c"))
     assert ((await talk.review(seen))["reason"], len(talk.noted("message"))) == ("secret_reused", 1)
     await talk.resolve(seen, choice, "secret_reused")

@@ -1,6 +1,6 @@
 // The twin of agent.py, with the TypeScript SDK of MCP.
 import { randomUUID } from 'node:crypto';
-import { appendFileSync, openSync, existsSync } from 'node:fs';
+import { appendFileSync, existsSync, openSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { json } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
