@@ -347,7 +347,8 @@ class TaskWork:
         since = max(self._allowed.get(_REPEAT, 0), self._suspended_at * from_turn)
         uses = [use for at, use in self._work(places) if at > since and not _around(at, rounds)]
         uses = [use for use in uses if not is_seen_otherwise(use, handoff)]
-        if not (has_loop := any(loop.uses_tools for loop in task.loops)):  # a sample belongs to no round
+        has_loop = any(loop.uses_tools for loop in task.loops)
+        if not (has_loop or coverage.is_checked):  # a sample belongs to no round, and may be an idle connection
             sampled = (use for use in coverage.further if use in coverage.unreviewed)
             uses += [use for use in sampled if not is_declared(use[1], self.repeatable)]
         uses = bookkeeping.not_own(uses, places, calls.created, calls.stores if has_loop else ())

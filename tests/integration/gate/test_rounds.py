@@ -52,9 +52,8 @@ AT_START = {
 
 
 async def start(gated, model, port, language="python"):
-    await gated.start(
-        gated.agent(language, AT_START[language].replace("MODEL", repr(model)).replace("PORT", port))
-    )
+    at_start = AT_START[language].replace("MODEL", repr(model)).replace("PORT", port)
+    await gated.start(gated.agent(language, at_start), "--unrecorded=rerun")
 
 
 def program(*calls):
@@ -204,7 +203,7 @@ async def test_the_system_shows_the_rounds_of_an_agent_without_the_hook(gated, b
 
 
 async def test_its_last_write_is_found_after_its_death_and_its_next_process_is_checked(gated, bench, counter):
-    await gated.start(unhooked(gated, bench.model, counter().port))
+    await gated.start(unhooked(gated, bench.model, counter().port), "--unrecorded=rerun")
     seen = gated.send(program("ask", "ask", "append", "die", "ask", "write_kept"))
 
     assert await rounds(gated, seen) == {"rows.csv": [2], "kept.csv": [3]}

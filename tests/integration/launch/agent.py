@@ -41,11 +41,11 @@ parser.add_argument("--blocks", action="store_true", help="serves one request at
 parser.add_argument("--polled", action="store_true", help="does not stream")
 args = parser.parse_args()
 BASES = args.base or [""]
+LOG = os.open(args.log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666)
 
 
 def note(what, **details):
-    with args.log.open("a") as log:
-        log.write(json.dumps({"what": what, "pid": os.getpid(), **details}) + "\n")
+    os.write(LOG, json.dumps({"what": what, "pid": os.getpid(), **details}).encode() + b"\n")
 
 
 def beside(name):

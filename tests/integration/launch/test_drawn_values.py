@@ -88,7 +88,8 @@ async def world(request, tmp_path_factory):
 
     async with staged(directory := tmp_path_factory.mktemp("draws")) as stage, RawAgent(shop) as target:
         stage.store_url = f"sqlite:///{directory}/dhp-sidecar/journal.db"
-        stage.processes.append(sidecar := Launched(directory, "run", [*AGENTS[request.param], directory]))
+        sidecar = Launched(directory, "run", [*AGENTS[request.param], directory], ["--unrecorded=rerun"])
+        stage.processes.append(sidecar)
         await stage.ready()
         names = [*SCENARIOS, *["closures"] * (request.param == "python")]
         seen = {name: stage.send(sidecar, f"{name} {target.url}/{name}") for name in names}

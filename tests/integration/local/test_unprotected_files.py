@@ -80,7 +80,8 @@ async def test_a_rerun_on_changed_files_is_flagged_and_no_other(local, tmp_path,
         pytest.skip("Node.js is not installed")
     is_python = language == "python"
     (tmp_path / "helper.py").touch()
-    await local.start(AGENT if is_python else ["node", Path(__file__).with_name("agent.cjs")])
+    agent = AGENT if is_python else ["node", Path(__file__).with_name("agent.cjs")]
+    await local.start(agent, "--unrecorded=rerun")
     cases = PYTHON if is_python else NODE
     unharmed = local.send(next(iter(cases)))
     await local.result(unharmed)

@@ -19,11 +19,11 @@ parser.add_argument("--notes", type=Path, required=True)
 parser.add_argument("--directory", required=True, help="{context} stands for the message's contextId")
 args = parser.parse_args()
 plugin = {"directory": Path(args.directory)}
+LOG = os.open(args.notes / "notes.log", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666)
 
 
 def note(what):
-    with (args.notes / "notes.log").open("a") as log:
-        log.write(json.dumps({"what": what, "pid": os.getpid()}) + "\n")
+    os.write(LOG, json.dumps({"what": what, "pid": os.getpid()}).encode() + b"\n")
 
 
 def carry_out(line, directory):

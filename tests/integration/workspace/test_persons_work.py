@@ -424,7 +424,8 @@ async def test_an_outer_repository_with_a_persons_work_is_not_set_back(desk, sta
 
 async def test_a_commit_beside_a_subdirectory_is_left_alone(desk):
     files = checkout(desk, "subdirectory")
-    await desk.begin("echo agent >> notes\nhold\ngit commit -qm One notes", files)
+    declared = "--record-repeatable", desk.files / "readme"  # the system may charge it to the task
+    await desk.begin("echo agent >> notes\nhold\ngit commit -qm One notes", files, *declared)
     sh(desk.files, "echo person >> readme; git commit -qm Mine readme")
     assert await desk.rerun() is None
     assert desk.log() == ["One", "Mine", "Begin"]

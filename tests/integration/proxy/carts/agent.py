@@ -22,11 +22,11 @@ from starlette.routing import Route
 
 DIRECTORY, PORT, SERVER = Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
 kept, holders = {}, []
+LOG = os.open(DIRECTORY / "notes.log", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666)
 
 
 def note(what):
-    with (DIRECTORY / "notes.log").open("a") as log:
-        log.write(json.dumps({"what": what, "pid": os.getpid()}) + "\n")
+    os.write(LOG, json.dumps({"what": what, "pid": os.getpid()}).encode() + b"\n")
 
 
 async def hold():

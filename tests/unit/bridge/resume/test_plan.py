@@ -313,7 +313,7 @@ def test_a_background_write_counts_only_in_its_own_round():
 
 def repeats(journal, *places, from_turn=False, sampled=()):
     handoff = Handoff.absent("T")
-    handoff.calls, handoff.coverage.is_checked = CallLedger(), True
+    handoff.calls, handoff.coverage.is_checked = CallLedger(), not sampled
     for _, kind, entry in journal.steps:
         if kind is Kind.CALL and not entry["call"]:
             handoff.calls.apply(entry)
@@ -333,9 +333,10 @@ def test_work_outside_the_rounds_needs_a_review_unless_it_is_the_applications_ow
     journal.note("books", stores=["db:27017"])
     if has_loop:
         journal.loop(called("mail"), None, work={0: lambda: journal.use("queue:5672")})
-    found = repeats(journal, *history, sampled=("cache:11211", "10.0.0.7:22"))
-    others = ["mail:25"] if has_loop else ["db:27017", "mail:25", "10.0.0.7:22"]
-    assert found == ["/home/a/.shop/ledger", "/srv/ledger", *others]
+    found = repeats(journal, *history)
+    assert found == ["/home/a/.shop/ledger", "/srv/ledger", *["db:27017"] * (not has_loop), "mail:25"]
+    unchecked = repeats(journal, *history, sampled=("cache:11211", "10.0.0.7:22"))
+    assert unchecked == [*found, "the driver lancedb", *["10.0.0.7:22"] * (not has_loop)]
 
 
 @pytest.mark.parametrize("effects", [[], [{"step": "open_question"}]], ids=["review", "question"])
