@@ -810,7 +810,7 @@ def _declaration(mark: Mark, call: str) -> str:
             return f"{start} --record-repeatable {quoted(database)}"
         # A repeatable database is still replayed. Without a scheme, HOST:PORT/NAME is read as a URL.
         scheme = "" if database.startswith("/") else "postgresql://"
-        return f"{start} --record-except {quoted(scheme + database)}"
+        return f"{start} --record-except {quoted(scheme + database)} --record-repeatable {quoted(database)}"
     return f"{start} {_call_option(mark, call)}"
 
 

@@ -44,6 +44,8 @@ def advised(question, name):
     """Returns the option that a user takes who knows that a number changes if the cause's name says so."""
     flag = "--record-idempotent" if "idempotent" in name else ""
     options = [each for each in OPTION.findall(question["avoid"]) if flag in ("", each[0])]
+    if "--record-except" in dict(options):
+        return shlex.split(" ".join(word for option in options for word in option))
     options = [each for each in options if each[0] == options[-1][0]]
     return shlex.split(" ".join(options[-1 if "changing" in name else 0]))
 

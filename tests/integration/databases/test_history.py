@@ -181,6 +181,7 @@ async def test_other_differences_need_a_review(tasks, server, run, code):
 @python_in_ci
 async def test_a_copy_does_not_run_again_after_a_replayed_truncate(tasks, server, run):
     await tasks.kill_agent(seen := run(server, f"one('TRUNCATE orders'); {COPY}; hold()"))
+    await tasks.allow_repeat(seen)
     effect = await tasks.review(seen)
     assert ("TRUNCATE orders" in effect["use"], len(server.items)) == (True, 2)
     server.query("TRUNCATE orders")

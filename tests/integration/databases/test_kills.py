@@ -363,6 +363,7 @@ async def test_a_database_in_memory_in_the_workspace_or_left_out_is_no_step(task
         hold()
     """)  # fmt: skip
     await tasks.kill_agent(seen)
+    await tasks.allow_repeat(seen)
 
     await tasks.result(seen)
     calls = (await tasks.handoff(seen)).calls

@@ -49,6 +49,7 @@ async def test_a_program_sees_the_same_alone_live_and_replayed(tasks, server, ru
     await tasks.holding(seen)
     assert (tasks.noted("seen"), server.rows) == ([alone], rows)
     tasks.kill()
+    await tasks.allow_repeat(seen)  # for the queries before and after its connection
     assert await tasks.result(seen) == "None"
     assert (tasks.noted("seen"), server.rows) == ([alone, alone], rows)
 

@@ -274,6 +274,7 @@ async def test_a_database_in_memory_in_the_workspace_or_left_out_is_no_step(task
         await hold();
     """))  # fmt: skip
     await tasks.kill_agent(seen)
+    await tasks.allow_repeat(seen)
 
     assert (await tasks.result(seen), len(inside.items), len(excepted.items)) == ("None", 1, 2)
     assert (await tasks.handoff(seen)).calls.sent == 0

@@ -240,7 +240,8 @@ async def test_writes_that_the_recorder_missed_are_found_and_the_users_files_sta
     files = [f"{tmp_path}/far.db", "link/linked.txt", f"{project.directory}/near.db"]
     project.edit(brief=1, native=files, no_loop=1)
     before = contents(tmp_path), contents(project.directory)
-    status, _, out = await killed(project, task, "--kills", "1", arguments=["--writes", f"{tmp_path}/starts.txt"])
+    writes = ["--writes", f"{tmp_path}/starts.txt"]
+    status, _, out = await killed(project, task, "--kills", "1", "--unrecorded=rerun", arguments=writes)
     assert (status, (contents(tmp_path), contents(project.directory))) == (1, before), out
     places = {f"the table notes of {files[0]}", f"{tmp_path}/linked.txt", f"the table notes of {files[2]}"}
     assert {*re.findall("after a kill, (.*) is not as without one", out)} == places, out

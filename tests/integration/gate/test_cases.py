@@ -2,10 +2,8 @@
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
-from sidecar.testing.processes import wait_for
+from bridge.a2a.protocol.extension import UNRECORDED
 from tests.integration.commands.conftest import observed
-from tests.integration.local.conftest import SLOW_S
 from tests.matrix import matrix
 
 AT_START = {
@@ -135,12 +133,11 @@ async def test_a_program_with_only_a_coding_agents_name_is_unrecorded(gated):
     script.chmod(0o755)
     await gated.start(gated.agent(at_start="import subprocess"))
     await gated.kill_agent(seen := gated.send("subprocess.run('./qwen'); hold()"))
+    await gated.allow_repeat(seen)
+    await gated.result(seen)
 
-    async def review():
-        return Handoff.fold(seen.task_id, await gated.stage.journal(seen.task_id)).review
-
-    assert (await wait_for(review, SLOW_S))["places"] == [str(gated.files / "ran")]
     assert (await gated.protection(seen)).uses[0] == ("started", "qwen")
+    assert UNRECORDED in (await gated.stage.task(gated.sidecar, seen.task_id))["metadata"]
 
 
 async def test_the_files_of_code_without_a_run_do_not_fill_the_journal(gated):

@@ -66,6 +66,15 @@ class Local:
         [effect] = (await wait_for(review, SLOW_S, "the task is in review"))["effects"]
         return effect
 
+    async def allow_repeat(self, seen):
+        """Waits for the review of a task's unrecorded uses, and resolves it."""
+
+        async def review():
+            return Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id)).review
+
+        assert (await wait_for(review, SLOW_S, "the task is in review"))["reason"] == "unrecorded"
+        await self.command("review", "resolve", seen.task_id, "--control-port", str(self.sidecar.control_port))
+
     async def command(self, *arguments):
         done = await command(*arguments, "--store", self.stage.store_url)
         assert done.status == 0, done
