@@ -361,7 +361,8 @@ def inspect_or_order(args: argparse.Namespace, config: Config) -> int:
     if args.command == "export":
         from sidecar.tools.export.command import run as export  # noqa: PLC0415
 
-        return export(screen, config, args.task, redact=args.redact, for_test=args.for_test)
+        options = {name: getattr(args, name) for name in ("redact", "include_secrets", "for_test")}
+        return export(screen, config, args.task, **options)
     if args.command == "purge":
         return tasks.purge(screen, config, args.older_than)
     if args.command == "cluster":

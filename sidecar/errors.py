@@ -2,6 +2,7 @@
 
     SidecarError
     ├── ConfigError            config               an option or key is unknown or invalid
+    │   └── ExportHasSecrets   export_has_secrets   a task has secrets; redact or include them
     ├── RequirementUnmet       requirement_unmet    the process lacks a check that its group requires
     ├── StoreError             store                a store operation failed
     │   ├── StoreUnavailable   store_unavailable    temporarily busy, locked or missing; retry
@@ -96,6 +97,12 @@ class ConfigError(SidecarError):
     """An option, environment variable or key is unknown or has an invalid value."""
 
     code = "config"
+
+
+class ExportHasSecrets(ConfigError):
+    """A task has secrets, and ``export`` was told neither to redact nor to include them."""
+
+    code = "export_has_secrets"
 
 
 class RequirementUnmet(SidecarError):

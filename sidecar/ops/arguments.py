@@ -256,7 +256,7 @@ def add_exports(commands: Actions) -> None:
     parsers = {
         name: add_store_command(commands, name, text, json=False)
         for name, text in {
-            "export": "write one task's journal to standard output as JSON Lines, and warn of secrets in it",
+            "export": "write one task's journal to standard output as JSON Lines, unless it has secrets",
             "evidence": "print one task's history as a JSON document",
             "replay": "rebuild the events that a task's clients received from its journal, as JSON Lines",
         }.items()
@@ -264,6 +264,8 @@ def add_exports(commands: Actions) -> None:
     for parser in parsers.values():
         parser.add_argument("task", metavar="TASK", help=TASK_HELP)
     text = "replace the secrets that are found; the file is then only for dhp-sidecar test"
-    parsers["export"].add_argument("--redact", action="store_true", help=text)
+    either = parsers["export"].add_mutually_exclusive_group()
+    either.add_argument("--redact", action="store_true", help=text)
+    either.add_argument("--include-secrets", action="store_true", help="export a task with its secrets in clear")
     text = "add what test --kill needs: the earlier tasks, the values that they drew, and the declarations"
     parsers["export"].add_argument("--for-test", action="store_true", help=text)

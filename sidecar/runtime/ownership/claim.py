@@ -16,6 +16,7 @@ from typing import NamedTuple
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.calls.stored.ledger import CHOSEN_ID_ENTRY
 from bridge.consensus.quorum import Append, Claim, Granted, Refusal, Refused
+from bridge.calls.stored.ledger import NEWEST_FORMAT
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from bridge.lifecycle.chosen_ids import chosen_id
@@ -107,6 +108,7 @@ class Claimer:
                 "host": self._store.voter_id,
                 "boot": self._env.clock.boot,
                 "ms": int(self._env.clock.monotonic() * 1000),
+                "format": NEWEST_FORMAT,
             },
         }
 

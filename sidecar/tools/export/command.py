@@ -1,4 +1,4 @@
-"""Writes the export, and says on standard error where it has secrets."""
+"""Writes the export, or refuses one with secrets. Standard error says where they are."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from sidecar import hook
 from sidecar.config import Config
 from sidecar.config.keys import KeyRing, names_ring
 from sidecar.config.secret_files import KeyFile
-from sidecar.errors import ConfigError, SecretUnreadable
+from sidecar.errors import ConfigError, ExportHasSecrets, SecretUnreadable
 from sidecar.ops.inspect import OK, CommandOutput, JournalReader, Unreadable, export, read_journal, resolve
 from sidecar.ops.readonly import open_journals
 from sidecar.ops.verify import verify
@@ -37,11 +37,16 @@ _KEY_QUERY = "SELECT value FROM dhp.kept WHERE name = 'encryption keys'"
 _DAMAGED = (BridgeError, AttributeError, TypeError, LookupError, ValueError, RecursionError)
 
 
-def run(screen: CommandOutput, config: Config, prefix: str, *, redact: bool, for_test: bool = False) -> int:
+def run(
+    screen: CommandOutput, config: Config, prefix: str, *, redact: bool, include_secrets: bool, for_test: bool
+) -> int:
     """Runs ``export``.
 
+    Nothing is written if it raises.
+
     Raises:
-        Unreadable: the journal would be rewritten, and is damaged. Nothing is written then.
+        ExportHasSecrets: the export has secrets, and they are neither to be redacted nor to be included.
+        Unreadable: the journal is damaged, so it cannot be searched or rewritten.
     """
     is_rewritten, unseal = redact or for_test, _unsealer(config)
     with open_journals(config.store.url) as reader:
@@ -49,7 +54,7 @@ def run(screen: CommandOutput, config: Config, prefix: str, *, redact: bool, for
         journals = {task: read_journal(reader, task)}
         if is_erased(journals[task]):
             return export(reader, screen, task)
-        screen.records(to_line(task, each) for each in (() if is_rewritten else journals[task]))
+        original = journals[task]
         try:
             journals, background = with_earlier(reader, task) if for_test else (journals, set())
             _check(journals if is_rewritten else {})  # new hashes would hide a damage
@@ -64,24 +69,37 @@ def run(screen: CommandOutput, config: Config, prefix: str, *, redact: bool, for
             _check(journals if is_rewritten else {})
         except _DAMAGED as error:
             text = f"task {task} cannot be searched for secrets ({type(error).__name__})"
-            if is_rewritten:
-                raise Unreadable(text, f"check it with dhp-sidecar verify {task}") from None
+            if is_rewritten or not include_secrets:
+                hint = f"check it with dhp-sidecar verify {task}; --include-secrets alone exports it as it is"
+                raise Unreadable(text, hint) from None
+            screen.records(to_line(task, entry) for entry in original)
             _warn(f"warning: {text}")
             return OK
-    for name, entries in journals.items() if is_rewritten else ():
-        screen.records(to_line(name, each, redacted=True) for each in entries)
+    _list_secrets(redaction, redact=redact)
+    if redaction.has_clear and not (redact or include_secrets or _is_of_earlier_release(original)):
+        hint = "give --redact for a file without them that test accepts, or --include-secrets"
+        raise ExportHasSecrets(f"task {task} was not exported, because it has secrets", hint)
+    for name, entries in journals.items():
+        screen.records(to_line(name, entry, redacted=is_rewritten) for entry in entries)
     _warn_of_key(config, (each for entries in journals.values() for each in entries), is_redacted=redact)
+    return OK
+
+
+def _is_of_earlier_release(entries: Sequence[Entry]) -> bool:
+    """Such a task is exported whole, as its release did."""
+    accepted = parse_stored(entries[0].body or b"{}").get("accepted")
+    return accepted is not None and "format" not in accepted
+
+
+def _list_secrets(redaction: Redaction, *, redact: bool) -> None:
     for place, kinds in [*redaction.found.items()][:_PLACES_MAX]:
-        _warn(f"{'replaced' if redact else 'warning: the export has'} {' and '.join(kinds)} in {place}")
+        _warn(f"{'replaced' if redact else 'warning: the task has'} {' and '.join(kinds)} in {place}")
     if len(redaction.found) > _PLACES_MAX:
         _warn(f"and more in {len(redaction.found) - _PLACES_MAX:,} other places")
     for each in redaction.caveats if redact else ():
         _warn(f"warning: {each}")
     if redact:
         _warn("a secret without a telling name or form is not found, so read the file before you commit it")
-    elif redaction.found:
-        _warn("do not commit this file; export --redact writes one without them that test accepts")
-    return OK
 
 
 def _check(journals: Journals) -> None:
@@ -119,6 +137,7 @@ def _redacted(
         own.found |= {f"{place} in task {name[:8]}": kinds for place, kinds in each.found.items()}
         own.caveats |= {f"in task {name[:8]}, {caveat}": None for caveat in each.caveats}
         own.has_own |= each.has_own
+        own.has_clear |= each.has_clear
     return own, redacted
 
 

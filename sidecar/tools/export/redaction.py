@@ -65,6 +65,7 @@ class Redaction:
     Attributes:
         found: the kinds of secrets by their places, in words.
         caveats: what may make a test of the result fail.
+        has_clear: the journal holds a secret itself, and not only the digest of a request that hides it.
         has_own: the agent has had one of the secrets before it was given it.
     """
 
@@ -74,7 +75,7 @@ class Redaction:
         self._task, self._entries, self._secrets, self._unseal = task, entries, secrets, unseal
         self.found: dict[str, dict[str, None]] = {}
         self.caveats: dict[str, None] = {}
-        self.has_own = False
+        self.has_clear = self.has_own = False
         self._is_learning, self._place, self._is_input = True, "", False
         self._is_own: dict[bytes, bool] = {}  # by each secret so far, whether the agent had it before it was given
         self._digests: dict[bytes, bytes] = {}  # the digest of each new text, by the old text's digest
@@ -124,6 +125,7 @@ class Redaction:
 
     def _met(self, secret: bytes) -> None:
         self.found.setdefault(self._place, {})[self._secrets.kinds[secret]] = None
+        self.has_clear = True
         if secret not in self._is_own:
             self._is_own[secret] = not self._is_input
             self.has_own |= not self._is_input
@@ -366,13 +368,16 @@ class Redaction:
         """
         for candidate, used in self._fillings(value):
             if keys.leaf_digest(candidate) == digest:
+                has_clear = self.has_clear  # the candidate is not in the journal
                 for secret in used:
                     self._met(secret)
                 text = write(candidate)
                 is_own = any(
                     is_own and write(as_text(each))[1:-1] in text for each, is_own in self._is_own.items()
                 )
-                return "" if is_own else keys.leaf_digest(self._value(candidate))
+                refilled = "" if is_own else keys.leaf_digest(self._value(candidate))
+                self.has_clear = has_clear
+                return refilled
         return ""
 
     def _fillings(self, value: Any) -> Iterator[tuple[Any, Sequence[bytes]]]:

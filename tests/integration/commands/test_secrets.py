@@ -26,7 +26,6 @@ async def test_secrets_in_outputs_and_in_the_prompts_that_quote_them(bench):
     assert len(bench.calls) == len(FILES) + 1
 
     kept = await command(bench.stage, "export", task) + bench.sidecar.log.read_text()
-    assert "the export has" not in kept
     for file in (bench.stage.directory / "dhp-sidecar").rglob("*"):
         kept += file.read_text("latin-1") if file.is_file() else ""
     assert [each for each in FILES.values() if each in kept] == []

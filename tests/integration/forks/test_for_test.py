@@ -301,8 +301,8 @@ async def test_earlier_tasks_are_redacted_and_none_is_erased_or_another_callers(
         "erase", erased, "--yes", "--control-port", project.control_port, "--store", project.stage.store_url
     )
     assert done.status == 0, done
-    assert tasks_in(await project.export(last)) == [last]
-    assert "hunter2222" in (await project.export(last, "--for-test")).read_text()
+    assert tasks_in(await project.export(last, "--include-secrets")) == [last]
+    assert "hunter2222" in (await project.export(last, "--for-test", "--include-secrets")).read_text()
     export = await project.export(last, "--for-test", "--redact")
     assert (tasks_in(export), re.findall("hunter2222|Bob|Forget", export.read_text())) == ([first, last], [])
 

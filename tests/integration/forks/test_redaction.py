@@ -1,4 +1,4 @@
-"""``export`` warns of secrets, and a redacted export tests the same agent."""
+"""``export`` refuses secrets, and a redacted export tests the same agent."""
 
 import gzip
 import json
@@ -66,9 +66,11 @@ class Project(Local):
             seen = self.send(f"TEXT, URL = {TEXT!r}, {server.url!r}", HEAD, *code)
             assert "Traceback" not in await self.result(seen)
         store = "--store", self.stage.store_url
-        plain, redacted = [
-            await commands.command("export", seen.task_id, *store, *how) for how in ((), ["--redact"])
+        default, plain, redacted = [
+            await commands.command("export", seen.task_id, *store, *how)
+            for how in ((), ["--include-secrets"], ["--redact"])
         ]
+        assert (default.status, default.out) == ((2, "") if "the task has" in plain.err else (0, plain.out))
         assert (plain.status, redacted.status, from_line(plain.out.splitlines()[0].encode())[0]) == (
             0,
             0,
@@ -76,7 +78,7 @@ class Project(Local):
         ), redacted.err
         self.file = self.stage.directory / "task.jsonl"
         self.file.write_text(redacted.out, "utf-8-sig", newline="\r\n")  # as Windows editors do
-        texts = readable(redacted.out) + plain.err + redacted.err
+        texts = readable(redacted.out) + default.err + plain.err + redacted.err
         assert [each for each in secrets if each in texts] == []
         return plain.err
 
@@ -121,14 +123,25 @@ async def test_an_export_with_an_encrypted_answer_says_what_a_test_needs(project
         await project.start(AGENT)
         seen = project.send(f"result = len(post({server.url!r} + '/page', {{}}))")
         await project.result(seen)
-    for how in ((), ["--redact"]):
+    for how in (["--include-secrets"], ["--redact"]):
         done = await commands.command("export", seen.task_id, "--store", project.stage.store_url, *how)
         project.file = project.stage.directory / "task.jsonl"
         project.file.write_text(done.out)
         remedy = re.search(r"give test (--secret-key-file) (\S+),", done.err)
-        assert remedy or how, done.err
+        assert remedy or how == ["--redact"], done.err
         assert (await project.test()).status == int(bool(remedy))
         assert remedy is None or (await project.test(*remedy.groups())).status == 0
+
+
+@pytest.mark.parametrize(("text", "status"), [("password=correct-horse-battery-9", 2), ("one tea", 0)])
+async def test_a_task_with_a_secret_is_not_exported_unasked(project, text, status):
+    await project.start(AGENT)
+    seen = project.send(f"result = {text!r}")
+    await project.result(seen)
+    for how in ((), ["--for-test"]):
+        done = await commands.command("export", seen.task_id, "--store", project.stage.store_url, *how)
+        assert (done.status, text in done.out + done.err) == (status, not status)
+        assert ("--include-secrets" in done.err, not done.out) == (bool(status), bool(status))
 
 
 async def test_a_redacted_export_passes_with_the_same_agent(project):
