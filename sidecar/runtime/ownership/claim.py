@@ -14,9 +14,8 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from bridge.a2a.reconciliation.shown import ShownOutput
-from bridge.calls.stored.ledger import CHOSEN_ID_ENTRY
+from bridge.calls.stored.ledger import CHOSEN_ID_ENTRY, NEWEST_FORMAT
 from bridge.consensus.quorum import Append, Claim, Granted, Refusal, Refused
-from bridge.calls.stored.ledger import NEWEST_FORMAT
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from bridge.lifecycle.chosen_ids import chosen_id
