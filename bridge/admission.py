@@ -13,6 +13,7 @@ from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
 from bridge.calls.services.coding_agents import is_coding_agent, is_published
+from bridge.step_kinds import database_of
 
 
 class Verb(StrEnum):
@@ -191,8 +192,8 @@ def is_cache_database(target: str) -> bool:
 
 
 def is_declared(name: str, repeatable: Sequence[str]) -> bool:
-    """Returns whether ``record.repeatable`` lists an address, its host, a path or a directory above it."""
-    names = (name.lower(), name.rpartition(":")[0].lower())
+    """Returns whether ``record.repeatable`` lists an address, its host, a database, a path or a parent."""
+    names = (name.lower(), database_of(name).lower(), name.rpartition(":")[0].lower())
     globs = (glob.lower() for each in repeatable for glob in (each, f"{each}/*"))
     return any(fnmatchcase(each, glob) for glob in globs for each in names if each)
 

@@ -151,7 +151,7 @@ def is_seen_otherwise(use: Use, handoff: Handoff) -> bool:
     """Returns whether a use only begins work that the journal shows: a driver's, or a coding agent's."""
     verb, name = use
     if verb == Verb.STARTED:
-        return is_coding_agent([name])
+        return is_coding_agent([name]) and handoff.calls is not None and handoff.calls.has_calls
     return handoff.coverage.is_checked and name.startswith(DRIVER)
 
 

@@ -267,7 +267,10 @@ def carry_out(trial: Trial, base: Config, containment: Containment) -> list[str]
         if files and not any(places[0].is_relative_to(each.target) for each in files.overlays):
             sandbox.env["TMPDIR"], directories[root / "tmp"] = str(root / "tmp"), places[0]
         copies = Copies(directories if trial.IS_STRICT else {})
-        trial.renamed, config = sandbox.renamed, trial.configured(_config(base, root, sandbox, intents))
+        config = _config(base, root, sandbox, intents)
+        if not trial.cases[-1].handoff.coverage.is_guarded:  # as the sidecar that has recorded the task
+            config = replace(config, unrecorded="rerun")
+        trial.renamed, config = sandbox.renamed, trial.configured(config)
         (root / "log").touch()
         work = partial(_serve, trial, config, sandbox, root / "log", is_inside=is_inside)
         inside = partial(namespace.run_inside, work, root, sandbox.mounts, containment.addresses, files)

@@ -75,7 +75,7 @@ async def reasons(bench, task=None):
 async def test_a_run_whose_cli_is_killed_runs_again_in_the_same_process(bench, agent, how, number):
     if not shutil.which(agent[0]) or (how == "unwaited" and sys.platform != "linux"):
         pytest.skip("needs Node, or /proc")
-    await bench.start(f"--record-repeatable={bench.outside}/pids", agent=agent)
+    await bench.start(f"--record-repeatable={bench.outside}/pids,codex", agent=agent)
     await bench.send({"sh": [waiting_cli(bench)], "how": how})
     cli, child = await processes_of_cli(bench)
 
@@ -164,7 +164,7 @@ async def test_a_call_that_outlives_its_cli_and_its_run_is_not_sent(bench, megab
     wait = f"until [ -e {bench.stage.directory}/go ]; do sleep 0.01; done"
     pay = f"exec {sys.executable} -ISu {script} {bench.url}/pay > {bench.outside}/sent"
     cli = program(bench, "codex", f"#!/bin/sh\necho $$ >> {bench.outside}/pids\n{wait}\n{pay}\n")
-    await bench.start(f"--record-repeatable={bench.outside}/pids,{bench.outside}/sent")
+    await bench.start(f"--record-repeatable={bench.outside}/pids,{bench.outside}/sent,codex")
     await bench.send({"sh": [cli], "how": "run"})
     [process] = await processes_of_cli(bench)
     keeper = psutil.Process(bench.sidecar.notes("start")[-1]["pid"]).parent()

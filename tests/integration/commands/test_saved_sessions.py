@@ -34,7 +34,7 @@ def prepare(bench, *words, earlier=""):
 async def test_a_rerun_begins_with_the_session_as_its_turn_did(bench, option, earlier):
     file, step = prepare(bench, option, SESSION, earlier=earlier)
     (other := file.with_name("other.jsonl")).write_text("a")
-    await bench.start()
+    await bench.start("--record-repeatable=claude")  # it calls no model
     await bench.send(step, step | {"sh": [step["sh"][0], f"--resume={SESSION}"]}, "hold")
     other.write_text("ab")
     bench.kill_agent()

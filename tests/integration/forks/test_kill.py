@@ -241,7 +241,7 @@ async def test_writes_that_the_recorder_missed_are_found_and_the_users_files_sta
     project.edit(brief=1, native=files, no_loop=1)
     before = contents(tmp_path), contents(project.directory)
     writes = ["--writes", f"{tmp_path}/starts.txt"]
-    status, _, out = await killed(project, task, "--kills", "1", "--unrecorded=rerun", arguments=writes)
+    status, _, out = await killed(project, task, "--kills", "1", arguments=writes)
     assert (status, (contents(tmp_path), contents(project.directory))) == (1, before), out
     places = {f"the table notes of {files[0]}", f"{tmp_path}/linked.txt", f"the table notes of {files[2]}"}
     assert {*re.findall("after a kill, (.*) is not as without one", out)} == places, out

@@ -73,7 +73,9 @@ class Local:
             return Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id)).review
 
         assert (await wait_for(review, SLOW_S, "the task is in review"))["reason"] == "unrecorded"
-        await self.command("review", "resolve", seen.task_id, "--control-port", str(self.sidecar.control_port))
+        number = Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id)).reviews
+        port = self.sidecar.control_port
+        await self.command("review", "resolve", seen.task_id, f"--review={number}", f"--control-port={port}")
 
     async def command(self, *arguments):
         done = await command(*arguments, "--store", self.stage.store_url)

@@ -123,11 +123,12 @@ def main(directory, mode, clients):
     if mode == "alone":
         Cloud.may_answer.set()
     with Providers(directory, Cloud, HOSTS) as cloud, Server(Cloud) as metadata, ExitStack() as stack:
-        shared = {}
+        declared = ["--record-repeatable", f"{directory}/home/refresh"]  # the agent saves its newest token
+        shared = {"options": declared}
         if mode == "standby":
             (directory / "key").write_text(secrets.token_hex(32))
             store = stack.enter_context(PostgresServer({"fsync": "off"})).create_database()
-            shared = {"store": store, "options": ["--secret-key-file", directory / "key"]}
+            shared = {"store": store, "options": ["--secret-key-file", directory / "key", *declared]}
             env = cloud.env | set_up(directory / "standby/home", metadata.url)
             (directory / "standby/home/pod").write_text("second pod")
             stack.enter_context(Served(command, directory / "standby", sidecar=True, env=env, **shared)).ready()
