@@ -103,7 +103,7 @@ class History:
         self._delivered: deque[Recording] = deque(maxlen=_DELIVERED_KEPT)
         self._affected: set[str] = set()  # targets on which earlier runs had an effect
         self._originals_targets: set[str] = set()  # on which the original of a fork had an effect
-        self._allowed: set[str] = set()  # the targets of diverged calls that an operator let pass
+        self._allowed: dict[str, int] = {}  # by the target of a diverged call, the run that an operator let pass
         self._starting_over: set[str] = set()  # targets whose next session takes no lost one's place
         self._cursor_sessions: dict[tuple[str, str], str] = {}  # of a list's last page, by label and own session
         self._without_cookies: set[str] = set()  # targets whose cookies this run was not given
@@ -188,6 +188,8 @@ class History:
 
     def _apply_resume(self, plan: Mapping[str, Any]) -> None:
         self.resumes |= "review" not in plan
+        if plan.get("review"):  # that run has not begun, so an operator's word is for the next
+            self._allowed = {name: run + (run == plan.get("run")) for name, run in self._allowed.items()}
         self.dropped.update(plan.get("dropped", ()))
         self.left_out += [self._open.pop(call) for call in plan.get("dropped", ()) if call in self._open]
         for side_call in filter(None, map(self._open.get, plan.get("waived", ()))):
@@ -403,8 +405,8 @@ class History:
             earlier.replaced |= is_same
         if effect["phase"] != DONE:
             # The word to repeat one effect of a fork's original allows no other.
-            if diverged and self.run - 1 == attempt and not is_same:
-                self._allowed.add(recording.target)
+            if diverged and attempt is not None and not is_same:
+                self._allowed[recording.target] = attempt + 1
             if recording.held_for == SESSION_LOST:
                 self._give_sessions_up(recording.target)
             for each in self._open.values() if diverged else ():  # the operator has accepted another path
@@ -684,7 +686,7 @@ class History:
 
     def is_allowed(self, target: str | None = None) -> bool:
         """Whether an operator has let this run send new effects to a target, or to any."""
-        return any(target in (None, each) for each in self._allowed)
+        return any(target in (None, name) and run == self.run for name, run in self._allowed.items())
 
     # --- misses and divergence --------------------------------------------------------------------------------
 

@@ -268,7 +268,7 @@ def carry_out(trial: Trial, base: Config, containment: Containment) -> list[str]
             sandbox.env["TMPDIR"], directories[root / "tmp"] = str(root / "tmp"), places[0]
         copies = Copies(directories if trial.IS_STRICT else {})
         config = _config(base, root, sandbox, intents)
-        if not trial.cases[-1].handoff.coverage.is_guarded:  # as the sidecar that has recorded the task
+        if base.unrecorded == "rerun" or not trial.cases[-1].handoff.coverage.is_guarded:
             config = replace(config, unrecorded="rerun")
         trial.renamed, config = sandbox.renamed, trial.configured(config)
         (root / "log").touch()

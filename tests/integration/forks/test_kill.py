@@ -232,8 +232,9 @@ def contents(directory):
 
 
 @pytest.mark.usefixtures("overlays")
-async def test_writes_that_the_recorder_missed_are_found_and_the_users_files_stay(project, tmp_path):
-    """Between two calls of one loop, such a write would need a review instead."""
+async def test_writes_that_the_recorder_missed_are_found_and_the_users_files_stay(project, tmp_path, monkeypatch):
+    """By default, such a write would need a review instead."""
+    monkeypatch.setitem(project.env, "DHP_SIDECAR_UNRECORDED", "rerun")
     task = await project.task("Note.", brief=1, no_loop=1)
     (project.directory / "link").symlink_to(tmp_path)
     (tmp_path / "linked.txt").write_text("mine\n")

@@ -290,6 +290,8 @@ def test_a_diverged_effect_that_is_not_done_frees_its_target_for_one_run(history
     held = history.begin(pay("q"), 2, "held", history.made(pay("p")), reason="diverged")
     history.resolve(held, 2, "not_done")
     assert [history.playback(run).diverges(pay("r")) for run in (3, 4)] == [False, True]
+    history.add("resume", 0, run=3, review={"reason": "unrecorded"})
+    assert [history.playback(run).diverges(pay("r")) for run in (4, 5)] == [False, True]
 
 
 def test_only_lasting_answers_are_replayed():
