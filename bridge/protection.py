@@ -20,7 +20,7 @@ from bridge.jsontext import Json
 from bridge.lifecycle import answered
 from bridge.lifecycle.coverage import LEFT_OPEN, UNRECORDED, Use
 from bridge.lifecycle.handoff import Handoff
-from bridge.resume.bookkeeping import covers_database, covers_file, not_own
+from bridge.resume.bookkeeping import covers_database, covers_file, private_directories
 
 PROTECTED, PROTECTED_EXCEPT, NOT_OBSERVED = "protected", "protected_except", "not_observed"
 REPLAY, RESUME, REVIEW, REPEAT = "replay", "resume", "review", "repeat"
@@ -128,6 +128,13 @@ def remaking_repeats(handoff: Handoff, repeatable: Sequence[str], *, is_hooked: 
     return bool(find_uses(handoff.calls, repeatable, is_hooked=is_hooked))
 
 
+def may_meet_changed_files(handoff: Handoff) -> bool:
+    """Returns whether a re-run may redo an edit unasked. No review guards those of a program that is no step."""
+    calls, coverage = handoff.calls or CallLedger(), handoff.coverage
+    verbs = {*(verb for verb, _ in calls.outside), *(verb for _, verb, _ in coverage.exemptions)}
+    return calls.may_have_changed_files and (Verb.STARTED in verbs or not coverage.is_guarded)
+
+
 def remedy(use: Use, option: str = "") -> str:
     """Returns how to protect a use, or to declare it harmless. ``option`` records the functions that made it."""
     verb, name = use
@@ -147,12 +154,23 @@ def in_words(uses: Sequence[Use]) -> str:
     return ", ".join(map(" ".join, uses[:_NAMED_MAX])) + more
 
 
-def is_seen_otherwise(use: Use, handoff: Handoff) -> bool:
-    """Returns whether a use only begins work that the journal shows: a driver's, or a coding agent's."""
-    verb, name = use
-    if verb == Verb.STARTED:
-        return is_coding_agent([name]) and handoff.calls is not None and handoff.calls.has_calls
-    return handoff.coverage.is_checked and name.startswith(DRIVER)
+def needing_review(uses: Iterable[Use], handoff: Handoff, books: Collection[str], *, has_loop: bool) -> list[Use]:
+    """Returns those of a task's uses outside tools and ``books`` that may happen again only after a review.
+
+    The others are the application's own affair, or only begin work that the journal shows.
+    """
+    calls = handoff.calls or CallLedger()
+    created = [name for verb, name in calls.outside if verb == Verb.CREATED]
+    private = private_directories(books, created, handoff.dispatched.get("context") or "")
+
+    def is_harmless(verb: str, name: str) -> bool:
+        if verb == Verb.STARTED:
+            return is_coding_agent([name]) and calls.has_calls
+        if name.startswith(DRIVER):
+            return handoff.coverage.is_checked
+        return name.startswith(private) or (has_loop and name in calls.stores)
+
+    return [use for use in uses if not is_harmless(*use)]
 
 
 def _is_books(use: Use, books: Collection[str], own_writes: Iterable[str]) -> bool:
@@ -166,13 +184,11 @@ def _recovery(handoff: Handoff, uses: Sequence[Use], *, is_observed: bool) -> st
         return REVIEW
     repeated = [use for use in uses if not calls.has_loop or use in calls.before_loop]
     repeated = [use for use in repeated if not _is_books(use, calls.books, calls.own_writes)]
-    repeated = [use for use in repeated if not is_seen_otherwise(use, handoff)]
-    stores = calls.stores if calls.has_loop else ()
-    if coverage.is_guarded and not_own(repeated, calls.books, calls.created, stores):
+    if coverage.is_guarded and needing_review(repeated, handoff, calls.books, has_loop=calls.has_loop):
         return REVIEW
     if calls.resumed or (uses and calls.has_loop):
         return RESUME
-    return REPEAT if uses and (repeated or not coverage.is_guarded) else REPLAY
+    return REPEAT if uses and not coverage.is_guarded else REPLAY
 
 
 class Protection(NamedTuple):

@@ -104,18 +104,13 @@ def indexes(places: Collection[str], written: Iterable[str]) -> set[str]:
     }
 
 
-def not_own(
-    uses: Iterable[tuple[str, str]], places: Collection[str], created: Collection[str], stores: Collection[str]
-) -> list[tuple[str, str]]:
-    """Returns those uses outside tools that are not the application's own affair, and so must not be repeated.
-
-    A file is its own if a private directory holds both it and a place. Such a directory is hidden, or the task has
-    ``created`` it. A server is its own if it is among the ``stores``.
-    """
-    hidden = (found[0] for place in places if (found := _HIDDEN.match(place)))
-    private = [f"{directory}/" for directory in (*created, *hidden)]
-    shared = tuple(directory for directory in private if any(place.startswith(directory) for place in places))
-    return [(verb, name) for verb, name in uses if not (name in stores or name.startswith(shared))]
+def private_directories(places: Collection[str], created: Collection[str], context: str) -> tuple[str, ...]:
+    """Returns the directories above a place that are hidden, were made by the task, or have its context's id."""
+    hidden = [found[0] for place in places if (found := _HIDDEN.match(place))]
+    has_id = len(context) >= _ID_MIN
+    named = [place.partition(f"{context}/")[0] + context for place in places if has_id and f"{context}/" in place]
+    private = [f"{directory}/" for directory in (*created, *hidden, *named)]
+    return tuple(directory for directory in private if any(place.startswith(directory) for place in places))
 
 
 def covers_database(places: Collection[str], target: str, own_writes: Iterable[str]) -> bool:

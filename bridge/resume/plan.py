@@ -21,12 +21,12 @@ from typing import Any, Final, NamedTuple
 
 from bridge.admission import FILE_VERBS, Admitted, as_journalled, is_declared
 from bridge.advice import described
-from bridge.calls.stored.ledger import OPEN_QUESTION, CallLedger, CallPhase
+from bridge.calls.stored.ledger import OPEN_QUESTION, CallPhase
 from bridge.journal import Kind
 from bridge.jsontext import Json
 from bridge.lifecycle.coverage import UNRECORDED, Use
 from bridge.lifecycle.handoff import Handoff
-from bridge.protection import is_seen_otherwise
+from bridge.protection import needing_review
 from bridge.resume import bookkeeping
 from bridge.resume.draws import renumbered
 from bridge.resume.loops import Loop, ModelCall, TaskLoops
@@ -342,16 +342,15 @@ class TaskWork:
             handoff: the task.
             from_turn: the run is sent only the client's last answer.
         """
-        coverage, calls = handoff.coverage, handoff.calls or CallLedger()
+        coverage = handoff.coverage
         rounds = [span for span in self._rounds(task) if span.is_finished or span.loop.turn == task.turn]
         since = max(self._allowed.get(_REPEAT, 0), self._suspended_at * from_turn)
         uses = [use for at, use in self._work(places) if at > since and not _around(at, rounds)]
-        uses = [use for use in uses if not is_seen_otherwise(use, handoff)]
         has_loop = any(loop.uses_tools for loop in task.loops)
         if not (has_loop or coverage.is_checked):  # a sample belongs to no round, and may be an idle connection
             sampled = (use for use in coverage.further if use in coverage.unreviewed)
             uses += [use for use in sampled if not is_declared(use[1], self.repeatable)]
-        uses = bookkeeping.not_own(uses, places, calls.created, calls.stores if has_loop else ())
+        uses = needing_review(uses, handoff, places, has_loop=has_loop)
         return review_of(uses, _REPEAT) if uses else None
 
     def _work(self, places: Collection[str]) -> list[tuple[int, Use]]:
@@ -493,7 +492,7 @@ class TaskWork:
         books, tools = self.bookkeeping_steps(places), set[str]()
         steps = ((at, self._steps[call]) for at, call in self._asked if call not in books)
         traces = [at for at, step in steps if step.is_effect or step.kind not in (StepKind.MODEL, StepKind.HTTP)]
-        traces += [at for at, use in self._uses if not self._is_books(use, places)]
+        traces += [at for at, _ in self._work(places)]
         for span in self._rounds(task):
             names = {call.name for call in span.call.reply.calls} if span.call.reply else set()
             if span.loop.turn < turns and sum(at in span for at in traces) < len(names):

@@ -299,11 +299,6 @@ class CallLedger:
         return self.input_tokens + self.output_tokens
 
     @property
-    def created(self) -> list[str]:
-        """The directories that the agent has made."""
-        return [name for verb, name in self.outside if verb == "created"]
-
-    @property
     def has_command(self) -> bool:
         """Whether a command was recorded."""
         return self._has_command

@@ -58,7 +58,7 @@ from bridge.errors import BridgeError
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.states import GIVEN_UP, TRANSITIONS, State
-from bridge.protection import in_words, repeated_uses
+from bridge.protection import in_words, may_meet_changed_files, repeated_uses
 from bridge.review import open_question
 from bridge.run import inputs as on
 from sidecar.config import Config
@@ -218,7 +218,7 @@ class Relay:
     def note_local_changes(self) -> None:
         """Warns, as a new run begins, if an earlier one may have changed files without a workspace."""
         handoff = self.journal.handoff
-        if handoff.calls is not None and handoff.calls.may_have_changed_files:
+        if handoff.calls is not None and may_meet_changed_files(handoff):
             change = handoff.calls.local_change
             self._notices.warn_of_files(handoff.attempts)
             self._notice_unrecorded = True

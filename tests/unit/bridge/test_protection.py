@@ -21,6 +21,7 @@ from bridge.protection import (
     inheritance,
     is_effect,
     last_late_use,
+    may_meet_changed_files,
     moves_without_repeat,
     remaking_repeats,
     review_before_rerun,
@@ -348,3 +349,10 @@ GUARDED = Kind.BOUND, {"fresh": True, "hooked": True, "checked": True, "guarded"
 def test_by_default_a_use_outside_a_tool_leads_to_a_review(entries, recovery):
     assert Protection.of(handoff := fold(GUARDED, *entries), HOME).recovery == recovery
     assert handoff.coverage.must_know_uses
+
+
+@pytest.mark.parametrize(
+    ("entries", "warns"), [([KNOWN], True), ([GUARDED], False), ([GUARDED, outside("started", "claude")], True)]
+)
+def test_changed_files_need_a_warning_only_if_no_review_guards_them(entries, warns):
+    assert may_meet_changed_files(fold(*entries, call("local", change="wrote /srv/a"))) == warns

@@ -350,6 +350,14 @@ def test_an_operators_word_covers_the_uses_before_it(effects):
     assert repeats(journal) == ["queue:5672"]
 
 
+def test_a_directory_with_the_contexts_id_is_private():
+    places = ["/srv/chat-context-7/log/chat.jsonl", "/srv/c/chat.jsonl"]
+    assert [bookkeeping.private_directories(places, (), name) for name in ("context-7", "c")] == [
+        ("/srv/chat-context-7/",),
+        (),
+    ]
+
+
 def test_a_run_that_gets_only_the_last_answer_repeats_no_earlier_turn():
     journal = Journal()
     journal.use("mail:25")
