@@ -560,6 +560,16 @@ CASES: Final[Mapping[str, Case]] = {
         "safe to repeat, give every sidecar --unrecorded rerun.",
         subject="the task, which was not observed",
     ),
+    "unconfirmed": Case(
+        MAY_ACT,
+        "The task was stopped before its next effect, because {use}.",
+        "Read its message with dhp-sidecar show. Compare it with the other task's, or the two commands.",
+        (Choice("resolve", "It is an order of its own, and is meant for this agent", _RUN_AGAIN),),
+        "Have a client send its credentials or a contextId, or repeat a random messageId. Give the sidecar a "
+        "--group before you change its agent's command.",
+        "It repeats another task, or is another agent's",
+        subject="the task's next effect",
+    ),
     "unread_result": Case(
         IS_COMPLETE,
         "The agent completed the task, but its stored Task, which may hold more output, cannot be read.",

@@ -109,6 +109,7 @@ from sidecar.runtime.ownership.claim import Claimer
 from sidecar.runtime.ownership.factory import OwnerFactory
 from sidecar.runtime.ownership.lease import Drainer, LeaseRenewer
 from sidecar.runtime.ownership.registry import OwnerRegistry
+from sidecar.runtime.ownership.retries import Retries
 from sidecar.runtime.recovery.dequeuer import Dequeuer
 from sidecar.runtime.recovery.scanner import RecoveryScanner
 from sidecar.runtime.recovery.survivors import Survivors
@@ -343,11 +344,15 @@ class Sidecar:
         self.forks = Forks(env, lease, self.peers, store, credentials, claimer, ownership)
         reading = TaskQueries(env, lease, store, ownership)
         receivers = TaskPushConfigs(env, agent, store, self.hub, self.push_sender, ownership, reading)
+        keys, sweep = partial(self.keys.derive, "equal messages"), self.supervisor.scan_all
+        retries = Retries(env, lease, self.peers, store, credentials, ownership, keys, sweep)
+        intake = Intake(
+            env, lease, link, store, credentials, claimer, ownership, reading, receivers, access, retries
+        )
         self.tasks = RuntimeTaskService(
             env, lease, self.peers, store, self.hub, credentials,
             ownership=ownership, bypass=self.bypass, reading=reading, receivers=receivers, access=access,
-            intake=Intake(env, lease, link, store, credentials, claimer, ownership, reading, receivers, access),
-            adoption=TaskAdopter(env, lease, agent, store, credentials, claimer, ownership),
+            intake=intake, adoption=TaskAdopter(env, lease, agent, store, credentials, claimer, ownership),
         )  # fmt: skip
 
     async def _visible_tasks(self, views: Sequence[TaskView], handoff: Handoff) -> list[TaskView]:

@@ -8,7 +8,7 @@ its message's id, so ``decode`` looks at the other fields first.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any, Final, Literal
 
 from bridge.journal import Draft, Kind
@@ -139,6 +139,28 @@ class InboxItemConsumed:
 
 
 @dataclass(frozen=True, slots=True)
+class SenderLost:
+    """The first message's sender was cut off without the id. With ``has_rival``, an equal message has come."""
+
+    has_rival: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class SenderBack:
+    """The sender that was cut off at the session ``lost`` is back. See ``bridge.lifecycle.sender.Sender``."""
+
+    lost: str
+    session: str = ""
+    blocks: bool = False
+    request: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Sending:
+    """The message of a run that ``announces`` it is about to be sent. Until then, no agent can have begun it."""
+
+
+@dataclass(frozen=True, slots=True)
 class Hooked:
     """The hook watches the newest run. With ``outlives``, the agent goes on if its sidecar dies."""
 
@@ -163,7 +185,7 @@ class Inherited:
 Record = (
     ResponseSent | InputRefused | CredentialsAccepted | CredentialsInForce | OpenToAll | ContextReserved
     | HeadersReceived | ClientsReleased | Stopping | InboxItemConsumed | Hooked | Unobserved | Inherited
-    | Forwarding
+    | Forwarding | Sending | SenderLost | SenderBack
 )  # fmt: skip
 
 _FIXED: Final[dict[Record, Body]] = {
@@ -171,6 +193,9 @@ _FIXED: Final[dict[Record, Body]] = {
     ContextReserved(): {"messageId": "context"},
     ClientsReleased(): {"messageId": "paused", "paused": True},
     Stopping(): {"messageId": "stopping", "planned": True},
+    SenderLost(): {"messageId": "sender-lost"},
+    SenderLost(has_rival=True): {"messageId": "sender-lost-rival"},
+    Sending(): {"messageId": "sending"},
     Hooked(): {"messageId": "hooked"},
     Hooked(outlives=True): {"messageId": "hooked-outlives"},
     InboxItemConsumed("order"): {"messageId": "order"},
@@ -206,6 +231,8 @@ def encode(record: Record) -> Body:
             return {"messageId": "unobserved", "addresses": [*addresses]}
         case Inherited(uses, has_gap):
             return {"messageId": "inherited", "uses": [[*each] for each in uses], "gap": has_gap}
+        case SenderBack():
+            return {"messageId": "sender-back", "sender": asdict(record)}
         case _:
             return {**_FIXED[record]}
 
@@ -221,6 +248,8 @@ def decode(body: Body) -> Record:
         if body.get("sent"):
             return CredentialsInForce(body["headers"])
         return CredentialsAccepted(body.get("at"), {k: v for k, v in body.items() if k not in ("messageId", "at")})
+    if "sender" in body:
+        return SenderBack(**body["sender"])
     if "stage" in body:
         return Forwarding(body["of"], body["stage"])
     if "addresses" in body:

@@ -2,7 +2,8 @@
 
 The limit exists to stop a task that keeps killing its agents, so a run counts from the moment it begins. It stops
 counting if it is interrupted for a reason that is not the task's fault: an operator moves it, its sidecar is shut
-down, or it waits for its client. If that same run turns out to go on, it counts again.
+down or dies before the run has reached the agent, or it waits for its client. If that same run turns out to go on,
+it counts again.
 
 A run that is lost with its sidecar's lease stops counting when that same process claims the task again: the
 sidecar was only slow or cut off.
@@ -73,6 +74,10 @@ class ExemptRuns(NamedTuple):
         excused = self.excused + len(self.unproven) - len(unproven)
         taken_from = taken_from if self.phase is AttemptPhase.LIVE else self.taken_from
         return ExemptRuns(excused, self.phase, taken_from, unproven)
+
+    def unsent(self) -> ExemptRuns:
+        """Returns the count once the newest run's sidecar is lost before an agent has got that run."""
+        return self._with_phase(AttemptPhase.INTERRUPTED)
 
     def went_on(self) -> ExemptRuns:
         """Returns the count of exempt runs once an interrupted run is found again and produces output."""

@@ -20,6 +20,7 @@ from bridge.lifecycle.attempts import OPERATOR, AttemptPhase, ExemptRuns, Headwa
 from bridge.lifecycle.coverage import Coverage
 from bridge.lifecycle.push import PUSHES, Body, Outbox, apply_push_entry
 from bridge.lifecycle.queue import Place
+from bridge.lifecycle.sender import Sender
 from bridge.lifecycle.states import TRANSITIONS, State
 from bridge.review import decisions
 from bridge.step_kinds import StepKind
@@ -66,9 +67,11 @@ class Handoff:
         push: the task's push notification receivers; None if it never had any.
         calls: the totals of its recorded calls; None if it never had any.
         coverage: what its runs have done that no recording covers.
+        sender: whether the first message's sender has seen the task's id.
         place: its last place in the queue; None if it has never waited there.
         accepted: an agent has named a task for one of its runs.
         called: the newest request to an agent has led to a recorded call.
+        is_unsent: the newest run ``announces`` its message, and neither that record nor the hook's has followed.
         size: total bytes of all bodies except those of steps, which supersede each other.
         exempt: the part of ``size`` that does not count as ``output``.
         rewound_run: number of the last run that replaced output that clients had seen.
@@ -102,9 +105,11 @@ class Handoff:
     push: Outbox | None = None
     calls: CallLedger | None = None
     coverage: Coverage = field(default_factory=Coverage)
+    sender: Sender = field(default_factory=Sender, kw_only=True)
     place: Place | None = None
     accepted: bool = False
     called: bool = False
+    is_unsent: bool = field(default=False, kw_only=True)
     size: int = field(default=0, compare=False)
     exempt: int = field(default=0, compare=False)
     rewound_run: int = field(default=0, compare=False)
@@ -220,6 +225,8 @@ class Handoff:
             change(self, entry, body)
             self.tally = self.tally.after(kind, body, running=self.state is State.RUNNING)
         self.headway.apply(entry, body or {}, self.charged)
+        if self.sender.session:
+            self.sender.apply(entry, body or {})
         if self.push is not None:
             has_notice = kind in REVIEWS and "status" in (body or {}).get("notice", ())
             self.push = self.push.after_entry(entry.seq, kind, has_notice=has_notice)
@@ -267,6 +274,7 @@ def _on_dispatched(handoff: Handoff, entry: Entry, body: Body) -> None:
     if _text(entry, body, "task") != handoff.task_id:
         raise BrokenChain(entry.seq, "the dispatched entry names a different task than this journal")
     handoff.handoff_id, handoff.dispatched, handoff.fence = handoff_id, body, entry.fence
+    handoff.sender = Sender.of(body)
     handoff.exempt += 2 * len(entry.body or b"")
 
 
@@ -279,13 +287,17 @@ def _on_claimed(handoff: Handoff, entry: Entry, body: Body) -> None:
     is_lapse = is_taken and body.get("reason") != OPERATOR
     handoff.tally = handoff.tally.claimed(session, taken_from=handoff.fence.session if is_lapse else "")
     handoff.owner, handoff.fence = owner, entry.fence
-    if handoff.state is State.RUNNING:
+    if handoff.state is State.RUNNING and handoff.is_unsent and not handoff.called:
+        handoff.tally = handoff.tally.unsent()
+        handoff.coverage.on_unsent()
+    elif handoff.state is State.RUNNING:
         handoff.coverage.on_owner_lost()
 
 
 def _bound(handoff: Handoff, entry: Entry, body: Body) -> None:
     handoff.attempts += attempts_delta(entry.kind, body)
     handoff.bound, handoff.due, handoff.called = body, {}, False
+    handoff.is_unsent = "announces" in body
     handoff.accepted = handoff.accepted or bool(body.get("task"))
     handoff.coverage.on_bound(body)
     if body.get("fresh"):
@@ -348,7 +360,10 @@ def _on_answered(handoff: Handoff, entry: Entry, body: Body) -> None:
             handoff.cookies = cookies
         case answered.CredentialsAccepted() | answered.CredentialsInForce() | answered.OpenToAll():
             handoff.grants.append(body)
+        case answered.Sending():
+            handoff.is_unsent = False
         case answered.Hooked() | answered.Unobserved() | answered.Inherited() as record:
+            handoff.is_unsent = False
             handoff.coverage.on_record(record)
         case _:
             pass
@@ -359,6 +374,7 @@ def _review(handoff: Handoff, entry: Entry, body: Body) -> None:
         handoff.calls.settle(decisions(body), (handoff.review or {}).get("reason", ""))
     if entry.kind is Kind.RESOLVED and handoff.review is not None:
         handoff.coverage.on_resolved(handoff.review)
+        handoff.sender.on_resolved(handoff.review)
     handoff.review = body if entry.kind is Kind.REVIEW else None
     handoff.reviews += entry.kind is Kind.REVIEW
 

@@ -17,6 +17,8 @@ STABLE_S, KILLED_STABLE_S = 10.0, 1.0
 """An agent that has served for this long is restarted at once. A kill says less about it than its own exit."""
 FAILED_STARTS_MAX: Final = 7
 SHARED_STRIKES_MAX: Final = 3
+ALONE_MAX_S: Final = 10.0
+"""How long a re-run keeps another waiting, unless one more lost run could end either task."""
 IDLE_CRASHES_MAX, QUICK_CRASH_S = 3, 60.0
 
 
@@ -134,3 +136,30 @@ def must_run_alone(left: int, strikes: int) -> bool:
         strikes: the crashes that it has suffered or its ``Handoff.stalled`` runs, whichever are more.
     """
     return left <= 1 or strikes >= SHARED_STRIKES_MAX
+
+
+@dataclass(frozen=True, slots=True)
+class Rerun:
+    """A re-run that waits for its turn, or has begun.
+
+    Attributes:
+        rank: its task's age, as the time of the dispatch and the id. The oldest goes first.
+        is_alone: see ``must_run_alone``.
+        is_at_risk: it is in its last attempt, or has suffered several crashes.
+        at_s: the monotonic time at which it has begun, or was last seen waiting.
+    """
+
+    rank: tuple[int, str]
+    is_alone: bool
+    is_at_risk: bool
+    at_s: float
+
+    def yields_to(self, waiting: Rerun) -> bool:
+        """Returns whether another waiting re-run must begin first."""
+        return waiting.rank < self.rank and (self.is_alone or waiting.is_alone)
+
+    def waits_for(self, running: Rerun, now_s: float) -> bool:
+        """Returns whether a running re-run is in the way. One that has lasted is as good as a new task."""
+        if running.is_alone and (self.is_at_risk or running.is_at_risk):
+            return True
+        return (self.is_alone or running.is_alone) and now_s - running.at_s < ALONE_MAX_S

@@ -324,7 +324,7 @@ class JournalOptions:
 
     idempotency_window_s: float = option(
         600,
-        "how long a repeated messageId counts as the same message, for clients that use the durability extension",
+        "how long a retry counts as the same message: after a takeover, or with the durability extension",
         unit="s", less="late retries run again", more="ids must stay unique for longer"
     )
     unacknowledged_s: float = option(

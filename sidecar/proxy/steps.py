@@ -449,9 +449,12 @@ class OpenStep:
     # --- Live steps. ---------------------------------------------------------------------------------------------
 
     async def _prepare(self, verdict: do.Prepare) -> on.Prepared:
-        is_new_effect = verdict.may_send and verdict.request.step.effect.guarded and not verdict.request.earlier
-        is_act = is_new_effect and "is_books" not in self.request.members
-        if is_act and not await self.run.conversation.may_act(self.call.target, True):
+        is_act = (
+            verdict.may_send and verdict.request.step.effect.guarded and "is_books" not in self.request.members
+        )
+        if is_act and not await self.run.may_act(
+            self.call.target, is_step=True, is_new=not verdict.request.earlier
+        ):
             self.is_held = True
             raise in_review()
         if self.files is not None and self.snapshot is None and self.is_own and not self.run.recorded_only:

@@ -69,7 +69,7 @@ class UnattributedEffects:
             if isinstance(choice, rules.Candidate):
                 return await run_step(steps[candidates.index(choice)])
             if choice is rules.Choice.SEND:
-                if not all(await asyncio.gather(*(run.conversation.may_act(call.target, True) for run in runs))):
+                if not all(await asyncio.gather(*(run.may_act(call.target, is_step=True) for run in runs))):
                     raise in_review()
                 return await self._send(runs, request)
             if choice is rules.Choice.HOLD:

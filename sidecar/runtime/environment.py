@@ -7,8 +7,10 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from bridge.lifecycle.envelope import beginning_known
+from bridge.lifecycle.groups import is_of_other_command
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.recovery import ATTEMPTS_MAX
+from bridge.lifecycle.sender import ADOPTED
 from bridge.protection import moves_without_repeat, review_before_rerun
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.config import Config
@@ -64,6 +66,12 @@ class Environment:
         """Returns whether another agent could take a running task over without repeating any of its work."""
         repeatable = self.config.record.rules().repeatable
         return self.may_repeat(handoff) and moves_without_repeat(handoff, repeatable, host.home())
+
+    def doubt_of(self, handoff: Handoff) -> str:
+        """Returns why a task needs an operator's word before its next effect, or ""."""
+        group = handoff.dispatched.get("group", "")
+        is_adopted = group != self.config.group and is_of_other_command(group, self.config.program)
+        return handoff.sender.doubt or (ADOPTED if is_adopted and not handoff.sender.is_confirmed else "")
 
     def review_of_unrecorded(self, handoff: Handoff) -> Json | None:
         """Returns the review that ``--unrecorded review`` puts before a task's next run, or None."""

@@ -13,14 +13,14 @@ from bridge.a2a.protocol.faults import A2AFault
 from bridge.lifecycle.states import FINAL
 from sidecar.errors import StoreError
 from sidecar.failpoints import reach
-from sidecar.records import AcceptedMessage, Caller, Json, ListPage, ListQuery, SendCall
+from sidecar.records import AcceptedMessage, Caller, Json, ListPage, ListQuery, SendCall, Use
 from sidecar.resources import memory
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.journals.notices import retryable, task_ended_error
 from sidecar.runtime.journals.streams import StreamHub
 from sidecar.runtime.ownership.registry import OwnerRegistry
-from sidecar.runtime.requests.access import AccessControl
+from sidecar.runtime.requests.access import NOBODY, AccessControl
 from sidecar.runtime.requests.adoption import TaskAdopter
 from sidecar.runtime.requests.bypass import Bypass, UnjournalledTaskService
 from sidecar.runtime.requests.intake import Intake
@@ -50,7 +50,6 @@ class RuntimeTaskService:
         self._store, self._hub, self._credentials = store, hub, credentials
         self._ownership, self._bypass, self._queries, self.receivers = ownership, bypass, reading, receivers
         self._access, self._intake, self._adoption = access, intake, adoption
-        self.authorize = access.authorize
         self.resolve = intake.child_task
         self.tail = hub.tail
         self.get = reading.get
@@ -66,6 +65,13 @@ class RuntimeTaskService:
     def may_bypass(self) -> bool:
         """Whether requests may bypass the journal now."""
         return self._bypass.open
+
+    async def authorize(self, task_id: str, caller: Caller, headers: Mapping[str, str], use: Use) -> Caller:
+        """See ``AccessControl.authorize``."""
+        allowed = await self._access.authorize(task_id, caller, headers, use)
+        if allowed.principal != NOBODY:
+            self._intake.retries.note_read(task_id)
+        return allowed
 
     async def passes(self, task_id: str | None) -> bool:
         """Returns whether a request for this task (None: a new task) bypasses the journal."""
@@ -131,6 +137,7 @@ class RuntimeTaskService:
                 self._env, self._lease.group, self._store, self._credentials, self._access, caller, headers
             )
             page = await memory.current().load(lambda: lister.page(query), page_cost)
+            self._intake.retries.note_listed(view.task_id for view in page[0])
             return await self._queries.list(page, query)
 
         return await self._store.once_started(listed)

@@ -76,13 +76,29 @@ class PeerDirectory:
         self.known: Sequence[SessionRow] = ()
         self._known_at = float("-inf")
         self._polling = asyncio.Lock()
-        self._judges_from = 0.0
+        self._judges_from, self._lost_at = 0.0, float("-inf")
+        self._live: set[str] | None = None
 
     async def refresh(self) -> Sequence[SessionRow]:
         """Reads all sessions from the store, including ended ones."""
         rows = self.known = await self._leases.list()
-        self._known_at = self._env.clock.monotonic()
+        self._known_at, live = self._env.clock.monotonic(), {row.session for row in self.alive(rows)}
+        if self._live is None:
+            has_lost = any(row.boot > 1 or row.session not in live for row in rows)
+        else:
+            has_lost = not self._live <= live
+        self._live, self._lost_at = live, self._known_at if has_lost else self._lost_at
         return rows
+
+    def is_alive(self, session: str) -> bool:
+        """Returns whether a session is this one, or was alive at the last read."""
+        return session == self._lease.session or session in (self._live or ())
+
+    async def has_lost_session(self, within_s: float) -> bool:
+        """Returns whether this sidecar has lately learned that another, or its own predecessor, has ended."""
+        if self._live is None:
+            await self.refresh()
+        return self._env.clock.monotonic() - self._lost_at < within_s
 
     async def recent(self) -> Sequence[SessionRow]:
         """Like ``refresh``, but reuses a read from the last ``RECENT_S``."""

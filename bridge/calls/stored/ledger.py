@@ -39,6 +39,7 @@ may hold a secret are encrypted together in ``sealed``.
   coding agent, and it ``withdraws`` an ``effect`` that was only a write to its own files. See ``SessionFiles``.
 - ``mark``: a framework is about to use a session in a store that outlives its process; see ``sessions``. A
   ``doubt`` that is ``of`` such a session, or of a shared ``history``, asks for its review. Both are about no call.
+  One ``of`` the ``task`` has its ``review``; see ``bridge.lifecycle.sender``. It needs ``RESUME_FORMAT``.
 - ``memory``: a framework keeps a session in its process's memory. About no call, and needs no newer format.
 - ``closed``: the agent has closed an MCP ``session``; see ``bridge.steps.sessions``. About no call, and needs
   no newer format.
@@ -361,6 +362,8 @@ class CallLedger:
             self.unsettled[reason] = _mark(reason, {"label": body["refused"], "reason": reason}) | (
                 {"unchecked": True} if "unchecked" in body else {}
             )
+        elif phase == CallPhase.DOUBT and "review" in body:
+            self._asked = body["review"]
         elif phase == CallPhase.DOUBT:
             reason = STORED_SESSION if "of" in body else WORKSPACE
             self.unsettled[reason] = {"step": reason, "call": body["reason"], "key": "", "reason": reason} | (

@@ -422,8 +422,8 @@ class Gate:
             return {"refused": "its task is being handed to another sidecar"}
         with suppress(CallRefused, StoreError):
             if run is not None:
-                if is_preventable(use, answer) and not await run.conversation.may_act(use.target, False):
-                    return {"refused": "the agent lacks earlier turns, so the task waits for a review"}
+                if is_preventable(use, answer) and not await run.may_act(use.target, is_step=False):
+                    return {"refused": "the task waits for an operator's review"}
                 await write(self._steps.journal(run))
                 return {}
             if (waiting := attribution.waiting(token)) and (journal := await self._waiting_journal(waiting)):

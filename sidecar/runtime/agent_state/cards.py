@@ -10,15 +10,14 @@ import logging
 
 from bridge.a2a.cards.source import default_group
 from bridge.jsontext import parse, write
+from bridge.lifecycle.groups import OF_COMMAND, differs_only_in_command, group_of_command, is_same_card
 from sidecar.errors import StoreError
 from sidecar.ports import AgentLink, KeyValue
 from sidecar.runtime.concurrency import read_with_retry
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.sessions import OwnLease
+from sidecar.runtime.sessions import OwnLease, PeerDirectory
 
 log = logging.getLogger(__name__)
-
-OF_COMMAND = " of command "
 
 
 def group_card_key(group: str) -> str:
@@ -74,9 +73,27 @@ class CardStore:
             log.warning("could not store the agent's card: %s", error)
 
     def _take_name(self) -> None:
-        # Unrelated agents meet in the default store, and many keep their framework's default name. One command
-        # may be two agents as well, told apart only by a variable, and those serve their clients on two ports.
-        config = self._env.config
+        config, name = self._env.config, default_group(self._link.card or {})
         is_unrelated = config.command and "store.url" not in config.explicit
-        command = f"{OF_COMMAND}{config.program} on port {config.port}" if is_unrelated else ""
-        self._lease.group = default_group(self._link.card or {}) + command
+        self._lease.group = group_of_command(name, config.program, config.port) if is_unrelated else name
+
+
+class Predecessors:
+    """Finds the groups that this agent had under other commands. Its methods raise ``StoreError``."""
+
+    def __init__(self, lease: OwnLease, peers: PeerDirectory, link: AgentLink, store: KeyValue) -> None:
+        self._lease, self._peers, self._link, self._store = lease, peers, link, store
+
+    async def include(self, group: str) -> bool:
+        """Returns whether a group has no live sidecar, and had this one's card and port."""
+        if not differs_only_in_command(group, self._lease.group):
+            return False
+        if any(row.group == group for row in self._peers.alive(await self._peers.recent())):
+            return False
+        card = await self._store.get_value(group_card_key(group))
+        return card is not None and is_same_card(parse(card), self._link.card or {})
+
+    async def all(self) -> list[str]:
+        """Returns all such groups."""
+        names = await self._store.value_names(group_card_key("")) if OF_COMMAND in self._lease.group else ()
+        return [group for group in sorted(names) if await self.include(group)]

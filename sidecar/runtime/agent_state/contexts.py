@@ -7,11 +7,10 @@ own at the agent, under an id that clients never see.
 
 from __future__ import annotations
 
-from zlib import crc32
-
 from bridge.lifecycle.envelope import MessageKey, key_hash, task_id
 from sidecar.ports import TaskCatalog
 from sidecar.records import Caller, KeyRow
+from sidecar.runtime.agent_state.task_ids import generation_at
 
 
 def reservation(caller: Caller, agent_context: str, task: str) -> KeyRow:
@@ -37,11 +36,8 @@ def private_id(caller: Caller, name: str) -> str:
 
 
 def reply_row(caller: Caller, context: str, task: str, at_ms: int) -> KeyRow:
-    """Returns the row that ties a turn to its context if it ends in a Message, and so is in no list.
-
-    A context's rows are in the order of their times. The task's hash keeps those of one moment apart.
-    """
-    return KeyRow(reply_key(caller, context), at_ms << 10 | crc32(task.encode()) & 1023, task, "", True)
+    """Returns the row that ties a turn to its context if it ends in a Message, and so is in no list."""
+    return KeyRow(reply_key(caller, context), generation_at(at_ms, task), task, "", True)
 
 
 def reply_key(caller: Caller, context: str) -> str:

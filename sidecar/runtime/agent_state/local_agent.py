@@ -201,6 +201,10 @@ class LocalAgent:
             return {**hook, "unattached": True}
         return {**hook, "home": side.home} if side.home else hook
 
+    def run_members(self, *, is_rerun: bool) -> Json:
+        """Returns ``hook_members``, and that a re-run ``announces`` its message. A first run saves that commit."""
+        return self.hook_members | ({"announces": True} if is_rerun else {})
+
     @property
     def late_use_key(self) -> str:
         """Names the stored time at which the agent last did something unrecorded for an unknown, ended task."""

@@ -279,6 +279,7 @@ class OwnerCallbacks:
         hand_over: gives the run up once its calls have ended, which costs no attempt.
         meets_shutdown: returns whether a shutdown may have caused a failure, and another run can follow.
         should_go_on: returns whether a re-run would repeat unrecorded work, and the run still has its network.
+        holds_effects: stops the run for a review and returns True, if ``Environment.doubt_of`` has a doubt.
         on_children: called when ``CallLedger.waits_for`` may have changed.
         on_deploy: called when the run is given an answer to other instructions. None if that must not happen.
         has_slot: waits some seconds for the slot of a run whose children have ended; returns whether it may go on.
@@ -290,6 +291,7 @@ class OwnerCallbacks:
     hand_over: Callable[[], None] = lambda: None
     meets_shutdown: Callable[[], Awaitable[bool]] = _never
     should_go_on: Callable[[], bool] = bool
+    holds_effects: Callable[[], Awaitable[bool]] = _never
     on_children: Callable[[], None] = lambda: None
     on_deploy: Callable[[], None] | None = None
     has_slot: Callable[[float], Awaitable[bool]] = _needs_no_slot
@@ -584,6 +586,11 @@ class Run:
         """Brings ``has_met_outage`` up to date."""
         if self.journal is not None and self.journal.is_stalled:
             self.calls.has_met_outage |= any(each.is_set() for each in self.calls.hang_ups)
+
+    async def may_act(self, target: str, *, is_step: bool, is_new: bool = True) -> bool:
+        """Returns False if an effect has stopped the run for a review. With ``is_new``, no run has tried it."""
+        may_go_on = not is_new or await self.conversation.may_act(target, is_step)
+        return may_go_on and not await self.owner.holds_effects()
 
     async def stop(self, failure: str = "") -> None:
         """Calls ``halt`` once. Returns when the agent's reaction to a refusal can no longer end the task."""

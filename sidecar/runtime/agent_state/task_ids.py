@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from uuid import uuid4
+from zlib import crc32
 
 from bridge.a2a.auth.access import Answer
 from bridge.lifecycle.chosen_ids import JOURNAL_ID_LONGEST, as_uuid, chosen_id, journal_id, public_id
@@ -18,6 +19,7 @@ from sidecar.ports import TaskCatalog
 from sidecar.records import Json, KeyRow
 
 COMMIT_POLL_S, COMMIT_POLLS_MAX = 0.05, 100
+_TIE_BITS = 10
 
 
 def id_key(task: str) -> str:
@@ -31,8 +33,21 @@ def rows_of_run(agent_task: str, journal: str) -> list[KeyRow]:
     return [] if is_own else [KeyRow(id_key(agent_task), 0, journal, "run", True)]
 
 
+def generation_at(at_ms: int, task: str) -> int:
+    """Returns a generation that orders a key's rows by time. The task's hash keeps those of one moment apart."""
+    return at_ms << _TIE_BITS | crc32(task.encode()) % (1 << _TIE_BITS)
+
+
+def time_of_row(row: KeyRow) -> int:
+    """Returns the time that ``generation_at`` was given."""
+    return row.generation >> _TIE_BITS
+
+
 def rows_of_dispatch(dispatched: Json) -> list[KeyRow]:
-    """Returns the row that leads from a chosen id to its journal, if the message has one."""
+    """Returns the row that leads to a journal from its chosen id, or from the messages that equal its first."""
+    if sender := dispatched.get("sender"):
+        task = dispatched["task"]
+        return [KeyRow(sender["key"], generation_at(sender["ms"], task), task, sender["session"], True)]
     if not (chosen := chosen_id(dispatched)):
         return []
     journal = dispatched["task"]

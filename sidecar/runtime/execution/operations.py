@@ -26,10 +26,13 @@ from bridge.a2a.protocol.dialect import (
 from bridge.a2a.protocol.faults import error_object
 from bridge.a2a.reconciliation.notices import OTHER_AGENT, REPLAY, TRANSCRIPT
 from bridge.a2a.turns.overlap import OverlapFilter
-from bridge.calls.stored.ledger import CHOSEN_ID_ENTRY, REVIEW_ENTRY
+from bridge.calls.stored.ledger import CHOSEN_ID_ENTRY, FORMAT_ENTRY, RESUME_FORMAT, REVIEW_ENTRY
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
+from bridge.lifecycle import answered
 from bridge.lifecycle.chosen_ids import chosen_id
+from bridge.lifecycle.sender import doubt_entry
+from bridge.lifecycle.states import State
 from bridge.run import actions as do
 from bridge.run import inputs as on
 from bridge.run.rules import CANCEL_GRACE_MS, LAG_MS
@@ -42,7 +45,7 @@ from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup
-from sidecar.runtime.agent_state.runs import Turn, token_of_run
+from sidecar.runtime.agent_state.runs import Run, Turn, token_of_run
 from sidecar.runtime.agent_state.workers import SEVERAL_WORKERS, Delivery
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
@@ -151,7 +154,8 @@ class AgentOperations:
             relay.ids.rebind()
         elif request.kind is RequestKind.REATTACH:
             self._follow_ups.mark_inherited()
-        bound = relay.begin_request(fresh=request.starts_run, hook=self._agent.hook_members)
+        members = self._agent.run_members(is_rerun=journal.handoff.attempts > 0)
+        bound = relay.begin_request(fresh=request.starts_run, hook=members)
         if not is_bound_already:
             journal.write([bound], self._viewer.row)
         if self._env.config.reviews_unrecorded and not journal.handoff.coverage.asks_review:
@@ -266,10 +270,19 @@ class AgentOperations:
             run.conversation.may_act = lambda *effect: self.restorer.may_act(self.relay, run, *effect)
             run.uses.note, run.uses.watched_files = self._agent.unrecorded.note_use, self.restorer.watched_files
             run.uses.note_call = self._agent.unrecorded.note_call
-            run.processes.has_died = self._has_died
+            run.processes.has_died, run.owner.holds_effects = self._has_died, partial(self._holds_effects, run)
             run.halting |= self._was_refused_a_call()
             if not self._journal.handoff.fork:
                 run.owner.on_deploy = lambda: self.relay.note_redeployed()  # noqa: PLW0108 - it changes
+
+    async def _holds_effects(self, run: Run) -> bool:
+        handoff = self._journal.handoff
+        doubt = self._env.doubt_of(handoff)
+        if doubt and run.is_wanted and handoff.state is State.RUNNING and not run.halting:
+            bodies = FORMAT_ENTRY | {"format": RESUME_FORMAT}, doubt_entry(doubt)
+            self._journal.write([Draft(Kind.CALL, write(body)) for body in bodies])
+            await run.stop()
+        return bool(doubt)
 
     def _turn(self) -> Turn:
         run = self.relay.run
@@ -388,7 +401,7 @@ class AgentOperations:
             has_waited = await self.restorer.before_send(self._process, self.client.recorded_run)
         else:
             has_waited = await self.restorer.before_send(self._agent.process, None)
-        if has_waited and not await self._journal.may_act():
+        if (self._announce_message() or has_waited) and not await self._journal.may_act():
             return on.Fenced()
         if self._close_requested:
             return on.StreamEnded(StreamEnd(Close.FAILED))
@@ -409,6 +422,17 @@ class AgentOperations:
             run = await self.client.start(message, request, begun=shown.begun and not is_placeholder)
         del message  # it may be large, and the first event may be hours away
         return await self._follow(run, None)
+
+    def _announce_message(self) -> bool:
+        """Journals that a re-run's message is about to be sent. Returns whether that must be committed first.
+
+        The hook of a restarted agent announces its first message itself, before the agent's code sees it.
+        """
+        handoff = self._journal.handoff
+        awaits_hook = self._env.is_supervised and handoff.coverage.is_hooked and not self._agent.process.is_hooked
+        if must_announce := handoff.is_unsent and not awaits_hook:
+            self._journal.write([answered.draft(answered.Sending())])
+        return must_announce
 
     async def _has_passed_question(self, request: Request) -> bool:
         """Returns whether the agent has gone on with an unconfirmed answer, which this one is meant to replace."""

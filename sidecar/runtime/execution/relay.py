@@ -148,7 +148,7 @@ class Relay:
 
         Args:
             fresh: the request starts a new run, as opposed to a follow-up or a reattachment.
-            hook: ``LocalAgent.hook_members``, for a new run.
+            hook: ``LocalAgent.run_members``, for a new run.
 
         Returns:
             The ``bound`` entry to commit before the request is sent. Attempts are counted before they start, so

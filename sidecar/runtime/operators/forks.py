@@ -28,6 +28,7 @@ from bridge.lifecycle import answered
 from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.envelope import Intent, beginning_known, handoff_id, task_id
 from bridge.lifecycle.erasure import is_erased
+from bridge.lifecycle.groups import agent_name
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from bridge.protection import inheritance
@@ -35,7 +36,6 @@ from sidecar.errors import OrderRefused, StoreUnavailable
 from sidecar.ports import EntryReader
 from sidecar.records import Json, TaskOrder
 from sidecar.resources import memory
-from sidecar.runtime.agent_state.cards import OF_COMMAND
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import StoredHeaders
 from sidecar.runtime.journals.credentials import DIGESTS, HEADERS, ClientCredentials
@@ -281,7 +281,7 @@ class Forks:
             raise OrderRefused("no_agent", "this sidecar has not seen its agent yet", "wait until it is ready")
         # The fixed agent may have another command or port, which the default group names after the agent.
         is_served = any(each.group == group for each in await self._peers.live_sessions())
-        if group not in ("", own) and (is_served or _agent_name(group) != _agent_name(own)):
+        if group not in ("", own) and (is_served or agent_name(group) != agent_name(own)):
             text = f"task {task} is of the group {group!r}, and this sidecar serves {own!r}"
             raise OrderRefused("other_group", text, "give the --control-port of a sidecar of that group")
 
@@ -302,10 +302,6 @@ def _with_reference(intent: Intent, task: str) -> Intent:
     message = intent["inputs"]["message"]
     message = message | {"referenceTaskIds": [*(message.get("referenceTaskIds") or ()), task]}
     return {**intent, "inputs": intent["inputs"] | {"message": message}}
-
-
-def _agent_name(group: str) -> str:
-    return group.partition(OF_COMMAND)[0]
 
 
 def _step(order: TaskOrder, original: Original) -> int:

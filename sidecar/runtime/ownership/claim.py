@@ -111,10 +111,10 @@ class Claimer:
             },
         }
 
-    def new_run(self) -> Draft:
+    def new_run(self, *, is_rerun: bool = False) -> Draft:
         """Returns the ``bound`` entry for a new run at the local agent."""
         body = {"endpoint": self._agent.endpoint, "task": "", "context": "", "fresh": True}
-        return Draft(Kind.BOUND, write(body | self._agent.hook_members))
+        return Draft(Kind.BOUND, write(body | self._agent.run_members(is_rerun=is_rerun)))
 
     def first_entries(
         self, body: Json, receiver: Json | None, *, ready: bool, given_up: bool, to: str = ""

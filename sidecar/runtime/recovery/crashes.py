@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from bridge.journal import Entry
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.recovery import DeadLetter, Decision, Resume, Wait
-from bridge.lifecycle.restarts import Lifetime, crashes_suffered, must_run_alone
+from bridge.lifecycle.restarts import Lifetime, Rerun, crashes_suffered, must_run_alone
 from sidecar.runtime.environment import Environment
+from sidecar.util.caches import BoundedDict
 
-CRASHES_MAX = 1000
+CRASHES_MAX, WAITING_MAX = 1000, 10_000
 RECHECK_MS = 250
+FORGET_S = 5.0
+"""A waiting task that no sweep has met for this long has ended, or has gone to another sidecar."""
 
 
 class CrashGuard:
@@ -31,33 +35,46 @@ class CrashGuard:
         self._env, self._at_work, self._waits_for_child = env, at_work, waits_for_child
         self._crashed: deque[Lifetime] = deque(maxlen=CRASHES_MAX)
         self._last_exit = env.clock.wall_ms()
-        self._reruns: dict[str, bool] = {}  # whether each must stay alone
-        self._alone_from: float | None = None
+        self._running: dict[str, Rerun] = {}
+        self._waiting = BoundedDict[str, Rerun](WAITING_MAX)
 
     def agent_exited(self, crashed: bool) -> None:
         """Notes that the agent's process has ended, by its own failure or otherwise."""
         lifetime = Lifetime(self._last_exit, self._env.clock.wall_ms())
         self._last_exit = lifetime.until
-        self._alone_from = None
         if crashed:
             self._crashed.append(lifetime)
 
     def review(self, decision: Decision, handoff: Handoff, entries: Sequence[Entry]) -> Decision:
         """Returns the decision, or what must happen instead of a re-run."""
         task, now = handoff.task_id, self._env.clock.monotonic()
-        if not (self._env.is_supervised and isinstance(decision, Resume) and handoff.charged):
+        self._waiting.pop(task, None)
+        self._running.pop(task, None)
+        is_due = isinstance(decision, Resume) or decision == Wait("no_agent")
+        if not (self._env.is_supervised and is_due and handoff.charged):
             return decision
         crashes = crashes_suffered(entries, self._crashed)
         if (left := self._env.attempts_left(handoff, crashes)) <= 0:
             return DeadLetter("attempts")
-        if is_alone := must_run_alone(left, max(crashes, handoff.stalled)):
-            self._alone_from = self._alone_from or now + RECHECK_MS / 1000
-            if now < self._alone_from:  # the tasks that need not wait for each other go first
-                return Wait("last_attempt", RECHECK_MS)
-        self._reruns = {each: flag for each, flag in self._reruns.items() if each != task and self._at_work(each)}
-        # A waiting parent may need this task, or the slot that is kept for it, before it can end.
-        others = [flag for each, flag in self._reruns.items() if not self._waits_for_child(each)]
-        if others and (is_alone or any(others)):
+        is_alone, is_at_risk = must_run_alone(left, max(crashes, handoff.stalled)), must_run_alone(left, crashes)
+        self._waiting[task] = Rerun((entries[0].at, task), is_alone, is_at_risk, now)
+        if not isinstance(decision, Resume):  # it keeps its place until the agent is back
+            return decision
+        if self.holds_back(task):
             return Wait("last_attempt", RECHECK_MS)
-        self._reruns[task] = is_alone
+        self._running[task] = self._waiting.pop(task)
         return decision
+
+    def holds_back(self, task: str) -> bool:
+        """Returns whether a task is known to wait for another re-run. It then keeps its place."""
+        if (rerun := self._waiting.get(task)) is None:
+            return False
+        now = self._env.clock.monotonic()
+        self._running = {name: other for name, other in self._running.items() if self._at_work(name)}
+        waiting = (other for other in self._waiting.values() if now - other.at_s < FORGET_S)
+        # A waiting parent may need this task, or the slot that is kept for it, before it can end.
+        running = (other for name, other in self._running.items() if not self._waits_for_child(name))
+        is_held = any(map(rerun.yields_to, waiting)) or any(rerun.waits_for(other, now) for other in running)
+        if is_held:
+            self._waiting[task] = replace(rerun, at_s=now)
+        return is_held

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from typing import Protocol
 
 from bridge.lifecycle.queue import (
     CHILDREN,
@@ -22,7 +23,8 @@ from bridge.lifecycle.queue import (
     next_tasks,
 )
 from sidecar.errors import ConfigError, SidecarError, StoreError
-from sidecar.ports import AgentLink, QueueIndex
+from sidecar.ports import AgentLink, KeyValue, QueueIndex
+from sidecar.runtime.agent_state.cards import Predecessors
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.recovery.survivors import Survivors
@@ -43,8 +45,12 @@ SPARE = 8
 RETRY_S = 0.5
 
 
+class QueueStore(QueueIndex, KeyValue, Protocol):
+    """The store operations that ``Dequeuer`` uses."""
+
+
 class Dequeuer:
-    """Takes queued tasks.
+    """Takes queued tasks, first those that the agent has left under another command.
 
     Args:
         survivors: the runs of an earlier process, which count before any task is taken.
@@ -52,7 +58,7 @@ class Dequeuer:
     """
 
     def __init__(  # noqa: PLR0913, PLR0917
-        self, env: Environment, lease: OwnLease, peers: PeerDirectory, link: AgentLink, store: QueueIndex,
+        self, env: Environment, lease: OwnLease, peers: PeerDirectory, link: AgentLink, store: QueueStore,
         backlog: Backlog, survivors: Survivors, take: Callable[[str], Awaitable[bool]],
     ) -> None:  # fmt: skip
         self._env, self._lease, self._peers, self._link = env, lease, peers, link
@@ -64,6 +70,8 @@ class Dequeuer:
         self._retry_at: dict[str, float] = {}
         self._failure_log, self._wait_log, self._holder = LogThrottle(), LogThrottle(), ""
         self._has_filled_slots = False
+        self._predecessors = Predecessors(lease, peers, link, store)
+        self._inherited: list[str] | None = None  # those of them with queued tasks; None until that is known
 
     @property
     def is_starting(self) -> bool:
@@ -77,7 +85,7 @@ class Dequeuer:
             while True:
                 changed.clear()
                 failed = not await self._try_round()
-                in_use = self._slots.is_limited or self._backlog.size.length or failed
+                in_use = self._slots.is_limited or self._backlog.size.length or failed or self._inherited != []
                 if failed or not in_use:
                     await asyncio.sleep(COUNT_S)
                 await wait_for_event(changed, POLL_S if in_use else UNUSED_POLL_S)
@@ -102,7 +110,10 @@ class Dequeuer:
         if not self._lease.group:
             return
         await self._count()
-        if self._is_able and (self._slots.is_limited or self._backlog.size.length):
+        if self._inherited != [] and (self._is_able or not self._env.config.command):
+            sizes = {group: await self._store.queue_size(label(group)) for group in await self._predecessors.all()}
+            self._inherited = [group for group, size in sizes.items() if size and size.length]
+        if self._is_able and (self._slots.is_limited or self._backlog.size.length or self._inherited):
             await self._survivors.count(self._peers)
             self._warn_of_wait()
             await self._fill_slots()
@@ -123,7 +134,9 @@ class Dequeuer:
         children_first = self._slots.has_many_parents
         additions, found = backlog.additions, await self._next_tasks(depth, children_first=children_first)
         if not depth:
-            backlog.is_drained = not (found or self._taking or backlog.adding) and additions == backlog.additions
+            backlog.is_drained = (
+                not (found or self._taking or backlog.adding or self._inherited) and additions == backlog.additions
+            )
         for each in found:
             if not (children_first and is_of_children(each.lane)):
                 self._last_lanes[depth] = each.lane
@@ -166,8 +179,9 @@ class Dequeuer:
         awaited = [each for each in self._slots.awaited_depths if children_first and each >= depth]
         also = [lane_of(at_depth(CHILDREN, each), home) for each in awaited for home in ("", name)]
         first, room = at_depth("", depth), self._room(depth)
+        group = self._inherited[0] if self._inherited else self._lease.group
         query = QueueQuery(
-            label(self._lease.group), self._last_lanes.get(depth, first), min(room, LANES),
+            label(group), self._last_lanes.get(depth, first), min(room, LANES),
             also, room + len(skipped) + SPARE,
             self._env.clock.wall_ms(), [*map(label, self._slots.busy_contexts)],
         )  # fmt: skip

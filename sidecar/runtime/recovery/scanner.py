@@ -21,7 +21,9 @@ from bridge.calls.services.children import depth_of
 from bridge.consensus.lease import Evidence
 from bridge.journal import Entry, Kind, Tip
 from bridge.jsontext import parse_stored
+from bridge.lifecycle import answered
 from bridge.lifecycle.coverage import UNRECORDED
+from bridge.lifecycle.groups import agent_name
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import DEQUEUED, lane_of
 from bridge.lifecycle.recovery import (
@@ -42,10 +44,10 @@ from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.summary import WORKING
 from bridge.lifecycle.work import is_worker_journal
 from sidecar.errors import SidecarError, StoreError
-from sidecar.ports import Inbox, JournalStore, KeyValue, WorkScan
+from sidecar.ports import Inbox, JournalStore, KeyValue, TaskCatalog, WorkScan
 from sidecar.records import Caller, HandoffRow, SessionRow
 from sidecar.resources import memory
-from sidecar.runtime.agent_state.cards import OF_COMMAND
+from sidecar.runtime.agent_state.cards import Predecessors
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.refused_runs import load_refusal
 from sidecar.runtime.agent_state.runs import token_of_run
@@ -55,6 +57,7 @@ from sidecar.runtime.ownership.claim import Claimer, LoadedHandoff
 from sidecar.runtime.ownership.inbox import InboxConsumer
 from sidecar.runtime.ownership.owner import Owner
 from sidecar.runtime.ownership.registry import OwnerRegistry
+from sidecar.runtime.ownership.retries import loss_of_sender
 from sidecar.runtime.recovery.crashes import CrashGuard
 from sidecar.runtime.recovery.reclaim import (
     LEARN_AFTER_MS,
@@ -334,7 +337,7 @@ _NEEDS_SLOT = ("no_slot", "not_first", "no_agent", "last_attempt")
 _EVIDENCE_LABELS = {Evidence.LOCK_FREED: "lock"}
 
 
-class RecoveryStore(WorkScan, Inbox, JournalStore, KeyValue, Protocol):
+class RecoveryStore(WorkScan, Inbox, JournalStore, TaskCatalog, KeyValue, Protocol):
     """The store operations that ``RecoveryScanner`` uses."""
 
 
@@ -356,6 +359,7 @@ class RecoveryScanner:
         self._unslotted: dict[str, tuple[Tip, int]] = {}
         self.inbox_consumer = InboxConsumer(lease, store, ownership)
         self.crash_guard = CrashGuard(env, self._at_work, self._waits_for_child)
+        self._predecessors = Predecessors(lease, peers, agent.link, store)
         self._stranded: set[str] = set()
         self._sessions: dict[str, SessionRow] = {}
         self._orphans = OrphanTracker()
@@ -500,7 +504,9 @@ class RecoveryScanner:
             self._slots.stop_keeping(task)
 
     def _must_wait(self, row: HandoffRow, orphaned_ms: int) -> bool:
-        """Returns whether an orphan's journal need not be read, because it waits for a slot."""
+        """Returns whether an orphan's journal need not be read, because it waits for a slot or for its turn."""
+        if self.crash_guard.holds_back(row.task):
+            return True
         if row.state == State.QUEUED:  # sweeps see it only until its commit is known here
             return orphaned_ms < LEARN_AFTER_MS
         context = self._slots.interrupted.get(row.task)
@@ -571,7 +577,8 @@ class RecoveryScanner:
             if not self._needs_settling(row):
                 return
         handoff = Handoff.fold(row.task, entries)
-        same_group = handoff.dispatched.get("group", self._lease.group) == self._lease.group
+        group = handoff.dispatched.get("group", self._lease.group)
+        same_group = group == self._lease.group or await self._predecessors.include(group)
         observe_only = (
             self._env.config.observes and handoff.owner != self._lease.name and row.task not in self._of_workers
         )
@@ -594,7 +601,7 @@ class RecoveryScanner:
             decision = self.crash_guard.review(decide(handoff, seen, self._limits), handoff, entries)
             decision = Enqueue(home) if home and isinstance(decision, Resume) else decision
         else:
-            self._note_stranded(str(handoff.dispatched["group"]))
+            self._note_stranded(group)
         self._keep_slot(row, handoff, context, decision)
         if isinstance(decision, Wait):
             if decision.ms is not None:
@@ -607,7 +614,8 @@ class RecoveryScanner:
         depth = depth_of(handoff.dispatched)
         reserves = isinstance(decision, Resume) and self._slots.fits(row.task, context, depth)
         binds = reserves and binds_with_claim(decision, self._limits, queued=handoff.place is not None)
-        known = LoadedHandoff(handoff, entries, self._claimer.new_run() if binds else None)
+        binding = self._claimer.new_run(is_rerun=handoff.attempts > 0) if binds else None
+        known = LoadedHandoff(handoff, entries, binding)
         with self._slots.reserved(row.task, context, depth) if reserves else nullcontext():
             if await self._is_verified(handoff):
                 await self._claim(row, known, decision, since)
@@ -644,6 +652,7 @@ class RecoveryScanner:
 
     async def _claim(self, row: HandoffRow, known: LoadedHandoff, decision: Decision, since: float) -> None:
         handoff, seq = known.handoff, known.handoff.tip.seq
+        loss = await loss_of_sender(self._store, self._peers, handoff, known.entries)
         owner = await self._ownership.own(row.task, self._reason(row), known)
         if owner is None:
             return
@@ -655,11 +664,13 @@ class RecoveryScanner:
             self._own_at = 0.0
             self._sweep_requested.set()
             return
+        if loss is not None:
+            owner.write([answered.draft(loss)])
         self._carry_out(owner, decision, since)
 
     def _note_stranded(self, group: str) -> None:
         """Warns once of open tasks that another command has left, if its agent had the same name."""
-        same_name = group.partition(OF_COMMAND)[0] == self._lease.group.partition(OF_COMMAND)[0]
+        same_name = agent_name(group) == agent_name(self._lease.group)
         served = any(row.group == group for row in self._peers.alive(self._sessions.values()))
         if same_name and not served and group not in self._stranded:
             self._stranded.add(group)

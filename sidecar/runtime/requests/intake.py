@@ -3,7 +3,7 @@
 A repeat of an unanswered message attaches to the existing run. After the answer, or with different content, the
 same messageId counts as a new message, unless the client activated the extension (``access.may_repeat``). The task
 id is derived from the message key and generation, so concurrent dispatches on several sidecars race for one
-journal and only one wins.
+journal and only one wins. A retry with a new messageId may get an orphan's task (``ownership.retries``).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from bridge.a2a.auth.access import may_repeat
 from bridge.a2a.protocol import extension
@@ -45,11 +45,14 @@ from sidecar.runtime.journals.streams import input_label
 from sidecar.runtime.ownership import owner
 from sidecar.runtime.ownership.claim import Claimer
 from sidecar.runtime.ownership.registry import OwnerRegistry
+from sidecar.runtime.ownership.retries import Orphan, Retries
 from sidecar.runtime.requests.access import AccessControl
 from sidecar.runtime.requests.push_configs import TaskPushConfigs
 from sidecar.runtime.requests.reads import TaskQueries
 from sidecar.runtime.sessions import OwnLease
 from sidecar.telemetry.requests import request_notes
+
+T = TypeVar("T")
 
 DISPATCH_TRIES = 20
 
@@ -67,15 +70,16 @@ class Intake:
         access: checks that a repeat comes from a caller who may see the first message's task.
 
     Attributes:
+        retries: finds the orphans that a first message may be the retry of.
         recently_answered: keys of messages that were just answered; their rows in the store may not show it yet.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917
         self, env: Environment, lease: OwnLease, link: AgentLink, store: TaskCatalog,
         credentials: ClientCredentials, claimer: Claimer, ownership: OwnerRegistry, reading: TaskQueries,
-        receivers: TaskPushConfigs, access: AccessControl,
+        receivers: TaskPushConfigs, access: AccessControl, retries: Retries,
     ) -> None:  # fmt: skip
-        self._access = access
+        self._access, self.retries = access, retries
         self._env, self._lease, self._link = env, lease, link
         self._store, self._credentials, self._claimer = store, credentials, claimer
         self._ownership, self._queries, self._receivers = ownership, reading, receivers
@@ -108,17 +112,24 @@ class Intake:
         intent = intent_of_message(call.params)
         wanted = await _hash_off_loop(handoff_id, intent, call.size)
         first = task_id(key, 0)
+        sender = await _hash_off_loop(self.retries.sender_of, call, call.size)
+        orphans = await self.retries.orphans(sender)
         # Most messages are new, so skip the key lookup on the first try: for a repeat, the dispatch fails and the
         # next try reads the keys. A task that is owned here is known to exist without that.
         known = first in self._ownership.owners or not (self._link.ready or self._env.config.gateway)
         for _ in range(DISPATCH_TRIES):
-            rows = await self._store.keys(digest) if known or chosen else []
+            rows = await self._store.keys(digest) if known or chosen or orphans else []
             known = True
             alike = [row for row in rows if not chosen or public_id(row.task_id) == chosen]
             same = await self._repeated_key(alike, wanted, call)
             if same and (not chosen or await self._began(same.task_id, key)):
+                for orphan in (orphan for orphan in orphans if orphan.task == same.task_id):
+                    await self.retries.note_attached(orphan, sender)
                 return AcceptedMessage(same.task_id, 0, True, key.message_id, same)
             generation = rows[-1].generation + 1 if rows else 0
+            if absorbed := await self._settle_orphans(orphans, call, sender):
+                row = KeyRow(digest, generation, absorbed, wanted, False)
+                return AcceptedMessage(absorbed, 0, True, key.message_id, row)
             task = task_id(key, generation) if generation else first
             if chosen and not (task := await free_journal(self._store, chosen)):
                 raise not_found(chosen)
@@ -131,7 +142,7 @@ class Intake:
             body |= self._credentials.credentials_to_store(call.headers) | (
                 {"unary": PROBED} if call.unary else {}
             )
-            body |= request_notes().new_task()
+            body |= request_notes().new_task() | ({"sender": sender} if sender else {})
             if parent := Parent.of(call.headers):
                 body["parent"] = parent.stored()
             if await self._ownership.dispatch(task, body, row, call):
@@ -140,6 +151,20 @@ class Intake:
             "Internal",
             f"message {key.message_id} could not be dispatched: concurrent requests use the same messageId",
         )
+
+    async def _settle_orphans(self, orphans: list[Orphan], call: SendCall, sender: Json) -> str:
+        """Returns the orphan that has absorbed a message, or "". Then ``sender`` says if it may repeat one."""
+        retries, doubted = self.retries, []
+        for orphan in orphans:
+            is_certain = retries.is_identified(call) and retries.may_absorb(orphan)
+            if not is_certain or await self._access.sent_by(orphan.task, call.caller, call.headers) is None:
+                doubted.append(orphan)
+            elif await retries.absorb(orphan, sender):
+                return orphan.task
+        for orphan in doubted:
+            if not await retries.stop(orphan):
+                sender["repeats"] = orphan.task
+        return ""
 
     async def _repeated_key(
         self, rows: list[KeyRow], wanted: str, call: SendCall, *, later: bool = False
@@ -302,7 +327,7 @@ def _sent(
     )
 
 
-async def _hash_off_loop(hash_of: Callable[[Any], str], value: Any, size: int) -> str:
+async def _hash_off_loop(hash_of: Callable[[Any], T], value: Any, size: int) -> T:
     if size <= LARGE_BYTES:
         return hash_of(value)
     # Hash in a thread, so that other tasks and lease renewal keep running.

@@ -29,6 +29,7 @@ parser.add_argument("--log", type=Path, required=True)
 parser.add_argument("--port", type=int, default=0)
 parser.add_argument("--host", default="127.0.0.1")
 parser.add_argument("--name", default="light")
+parser.add_argument("--description", default="")
 parser.add_argument("--base", action="append", help="serves a card below each of these paths")
 parser.add_argument("--card", default="agent-card.json")
 parser.add_argument("--key", type=Path, help="shows its card only for the X-Api-Key in this file")
@@ -128,7 +129,8 @@ class Agent(Nothing):
         elif (base := cards.get(self.path)) is not None:
             url = f"http://127.0.0.1:{self.server.server_port}{base}/rpc"
             self.answer({
-                "name": args.name + (base if len(BASES) > 1 else ""), "description": "", "version": "1",
+                "name": args.name + (base if len(BASES) > 1 else ""), "version": "1",
+                "description": args.description,
                 "supportedInterfaces": [{"url": url, "protocolBinding": "JSONRPC", "protocolVersion": "1.0"}],
                 "capabilities": {"streaming": not args.polled}, "skills": [],
                 "defaultInputModes": ["text/plain"], "defaultOutputModes": ["text/plain"],

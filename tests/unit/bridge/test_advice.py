@@ -62,6 +62,7 @@ REVIEWS = {
     "approval": {"reason": "approval", "asked": {"a": 1}, "effects": [{"step": "approval 1: it's {x}"}]},
     **{each: {"reason": each} for each in ("not_recorded_here", "unread_result", "unproven_end", "no_progress")},
     **{each: review(each) for each in ("session_lost", "unknown_origin", "workspace", "stored_session")},
+    "unconfirmed": {"reason": "unconfirmed", "use": "another command has begun it"},
     **{each: review(each) for each in ("open_question", "secret_reused", "secret_shared")},
 }
 

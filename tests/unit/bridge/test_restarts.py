@@ -12,6 +12,7 @@ from bridge.lifecycle.restarts import (
     FAILED_STARTS_MAX,
     IdleExits,
     Lifetime,
+    Rerun,
     Restarts,
     Role,
     crashes_suffered,
@@ -129,3 +130,10 @@ def test_a_command_that_is_not_the_agent_is_never_restarted(role):
 def test_the_runs_since_the_last_progress_count_as_stalled():
     handoff = replace(Handoff.absent("t"), attempts=7, headway=Headway(charged_before=4))
     assert handoff.stalled == 3
+
+
+def test_the_older_rerun_goes_first_and_is_in_the_way_only_for_a_while():
+    suspect, newer = Rerun((1, "a"), True, False, 0), Rerun((2, "b"), False, False, 0)
+    assert (newer.yields_to(suspect), suspect.yields_to(newer)) == (True, False)
+    assert [newer.waits_for(suspect, now_s) for now_s in (1, 1000)] == [True, False]
+    assert newer.waits_for(Rerun((1, "a"), True, True, 0), 1000)

@@ -227,7 +227,7 @@ async def test_without_an_agent_orphans_are_left_to_others_unless_this_session_k
 async def test_an_own_task_whose_job_was_dropped_is_in_the_next_sweep():
     world = World()
     row = Mock(task="idle", owner="s", state="claimed", released=False)
-    world.store.sessions.list = AsyncMock(return_value=[Mock(session="s", ready=False)])
+    world.store.sessions.list = AsyncMock(return_value=[Mock(session="s", ready=False, boot=1)])
     world.store.inbox_waiting = AsyncMock(return_value=[])
     world.store.handoffs_at_work = AsyncMock(side_effect=lambda but_of, **_: [] if "s" in but_of else [row])
     sweeper = world.scanner()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import NoReturn
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
@@ -94,7 +94,9 @@ def tasks_of(there: Elsewhere) -> RuntimeTaskService:
         AccessControl(env, link, there, credentials, there, None),
     )
     receivers = TaskPushConfigs(env, parts.agent, there, parts.hub, parts.sender, there, reading)
-    intake = Intake(env, lease, link, there, credentials, parts.claimer, there, reading, receivers, access)
+    intake = Intake(
+        env, lease, link, there, credentials, parts.claimer, there, reading, receivers, access, MagicMock()
+    )
     return RuntimeTaskService(
         env, lease, parts.peers, there, parts.hub, credentials, ownership=there, bypass=None, reading=reading,
         receivers=receivers, access=access, intake=intake, adoption=None,

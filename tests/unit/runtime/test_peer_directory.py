@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from sidecar.runtime.sessions import POLL_CACHE_S
 from tests.unit.runtime.parts import Parts
 
-STANDBY = SimpleNamespace(session="other", evidence=None, age_ms=0, ready=True, draining=False, group="")
+STANDBY = SimpleNamespace(session="other", boot=1, evidence=None, age_ms=0, ready=True, draining=False, group="")
 
 
 def sidecar():
