@@ -1,6 +1,5 @@
 """A command is a step: it behaves as it does alone, and a re-run gets its result without running it."""
 
-import json
 import shutil
 import sys
 
@@ -111,16 +110,8 @@ async def test_a_secret_variable_in_the_output_is_not_stored_in_clear_and_large_
 
 @pytest.mark.matrix
 @observed
-@pytest.mark.parametrize(
-    ("scripts", "content", "replayed"),
-    [
-        (["rm -f f", "echo a >> f", "echo b >> f"], "a\nb\n", 1),
-        pytest.param(["echo a >> f", "date +%N"], "a\n", 3, marks=pytest.mark.matrix),
-    ],
-)
-async def test_without_a_workspace_commands_are_replayed_only_if_no_file_is_written_again(
-    bench, scripts, content, replayed
-):
+async def test_without_a_workspace_finished_commands_are_replayed(bench):
+    scripts = "rm -f f", "echo a >> f", "echo b >> f"
     await bench.start(workspace=False)
     await bench.send(*({"sh": each} for each in (f"echo x >> {bench.outside}/pushed", *scripts)), "hold")
     bench.kill_agent()
@@ -128,8 +119,7 @@ async def test_without_a_workspace_commands_are_replayed_only_if_no_file_is_writ
     await bench.results()
 
     totals = (await bench.end()).calls
-    assert (bench.count("pushed"), (bench.files / "f").read_text(), totals.replayed) == (1, content, replayed)
-    assert "unprotected-files" in json.dumps(await bench.stage.task(bench.sidecar, bench.task))
+    assert (bench.count("pushed"), (bench.files / "f").read_text(), totals.replayed) == (1, "a\nb\n", 4)
 
 
 def waiting(bench, before=":", after=":"):

@@ -130,7 +130,7 @@ async def test_a_command_that_has_changed_no_file_gets_no_warning(local):
 
 @pytest.mark.matrix
 async def test_a_declared_file_is_no_change_and_show_names_another(local, tmp_path):
-    await local.start(AGENT, "--record-repeatable", str(tmp_path / "log"))
+    await local.start(AGENT, "--record-repeatable", str(tmp_path / "log"), "--unrecorded=rerun")
     write = f"Path({str(tmp_path)!r}, {{!r}}).write_text('x')".format
     tasks = [local.send(write("log"), "hold()"), local.send(write("log"), write("data"), "hold()")]
     await local.kill_agent(*tasks)
