@@ -17,6 +17,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
+from bridge.admission import Verb
 from bridge.jsontext import Json, object_at
 from bridge.resume.transcript import Reply
 
@@ -102,6 +103,15 @@ def indexes(places: Collection[str], written: Iterable[str]) -> set[str]:
     return {
         path for path in written if (directory := path.rpartition("/")[0]) in directories and "/." in directory
     }
+
+
+def set_up_by(directory: str, uses: Iterable[tuple[str, str]]) -> Json:
+    """Returns the members for a command before the first model call, of which only its directory is known.
+
+    If the task has made that directory or one above it, and keeps a place there, the command ``sets_up`` that.
+    """
+    made = [name for verb, name in uses if verb == Verb.CREATED and f"{directory}/".startswith(f"{name}/")]
+    return {"sets_up": min(made, key=len)} if made else {}
 
 
 def private_directories(places: Collection[str], created: Collection[str], context: str) -> tuple[str, ...]:

@@ -123,6 +123,13 @@ class _Step:
     inserts: Sequence[str] = ()
     origin: str = ""
     is_settled: bool = False
+    sets_up: str = ""
+
+    def is_within(self, places: Collection[str]) -> bool:
+        """Whether it has written only to some places, or has set up the directory of one."""
+        if self.sets_up:
+            return any(place.startswith(f"{self.sets_up}/") for place in places)
+        return bool(self.places) and all(place in places for place in self.places)
 
 
 @dataclass
@@ -198,7 +205,7 @@ class TaskWork:
         phase, call = body["phase"], body["call"]
         if phase in (CallPhase.INTENT, CallPhase.HELD):
             is_effect = body.get("effect") in ("once", "idempotent")
-            members = {name: body[name] for name in ("places", "inserts", "origin") if name in body}
+            members = {name: body[name] for name in ("places", "inserts", "origin", "sets_up") if name in body}
             self._steps[call] = _Step(body["target"], body.get("kind", ""), is_effect, **members)
             self._steps[call].is_settled = phase == CallPhase.HELD
             self._draws[call] = {*self._draws.get(call, ()), *body.get("ids", ())}
@@ -274,8 +281,7 @@ class TaskWork:
 
     def bookkeeping_steps(self, places: Collection[str]) -> list[int]:
         """Returns the steps that have written only to some places."""
-        steps = self._steps.items()
-        return [call for call, step in steps if step.places and all(place in places for place in step.places)]
+        return [call for call, step in self._steps.items() if step.is_within(places)]
 
     def is_touched(self, places: Collection[str], own_writes: Collection[str]) -> bool:
         """Returns whether code without a task has changed bookkeeping that the task has written too."""

@@ -15,6 +15,7 @@ from bridge.admission import Admitted, Fact, Policy, Use, Verb, admit
 from bridge.calls.identity.keys import Call
 from bridge.calls.stored.commands import Result, result_in
 from bridge.calls.stored.ledger import CallPhase, content_of, step_of
+from bridge.resume.bookkeeping import set_up_by
 from bridge.steps.kinds import command
 from bridge.steps.kinds.command import PROCESSES, Identity, Reuse, Situation
 from bridge.steps.model import Outcome
@@ -442,9 +443,11 @@ class CommandSession(LocalPerformer):
 
     # --- running ----------------------------------------------------------------------------------------------
 
-    def on_sent(self, live: LiveStep, intent: Json) -> None:  # noqa: ARG002
+    def on_sent(self, live: LiveStep, intent: Json) -> None:
         """See ``Performer.on_sent``."""
         step, live.step.recording = live.step, live.recording
+        if not (self._plan.observes or self._plan.traces or step.run.uses.round) and step.journal.ledger:
+            intent |= set_up_by(self._start.directory, step.journal.ledger.outside)
         self._step, self._journal, self.call, self.token = step, step.journal, live.recording.call, step.run.token
         commands = self._recorder.steps.commands(step.run)
         commands.running.add(self)

@@ -192,6 +192,17 @@ def test_beside_a_live_store_a_read_keeps_its_ids_only_for_a_later_effect(has_us
     journal.loop(None)
     journal.note("resume", turned_away=True)
     assert [at in journal.plan().withheld for at in (drawn, read)] == [not has_effect] * 2
+    journal.note("resume", turned_away=True)
+    assert {drawn, read} <= {*journal.plan().withheld}
+
+
+@pytest.mark.parametrize(("directory", "is_books"), [("/srv/7/work", True), ("/srv/8", False), ("/srv", False)])
+def test_a_command_that_sets_up_the_directory_of_a_history_is_bookkeeping(directory, is_books):
+    journal, made = Journal(), [("created", name) for name in ("/srv/7", "/srv/7/work", "/srv/8")]
+    command = journal.step("command", **bookkeeping.set_up_by(directory, made))
+    journal.use("/srv/7/chat.jsonl", "wrote")
+    journal.loop(None)
+    assert (command in journal.plan(["/srv/7/chat.jsonl"]).dropped) == is_books
 
 
 def test_an_effect_of_unknown_origin_goes_with_a_finished_round_or_a_wait_for_the_model():
