@@ -147,7 +147,7 @@ SUITES = (
     Suite("integration", 900, FOUR),
     Suite("recording", 690, FOUR, tests=RECORDING, sources=(*OF_STEPS, *OF_KEEPER, *OF_RUNS, "bridge/forks")),
     Suite("services", 210, FOUR, tests=SERVICES, sources=(*OF_SERVICES, *OF_KEEPER)),
-    Suite("generator", 120, PER_CORE, sources=(*OF_STEPS, *OF_RUNS)),  # one language on each core
+    Suite("generator", 300, BY_GROUP, sources=(*OF_STEPS, *OF_RUNS)),
     Suite("hosts", 300, PARALLEL, sources=OF_PEERS),
     Suite("chaos", 150, PARALLEL, sources=(*OF_RUNS, "sidecar/store", "sidecar/tools/chaos")),
     # This includes installing into a clean environment.

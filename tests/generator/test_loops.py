@@ -55,6 +55,7 @@ def generate(seed):
     return Program(traits, draw.choice(["chat", "responses", "anthropic", "gemini", "converse"]), turns, kills)
 
 
+@pytest.mark.xdist_group("loops")
 @pytest.mark.parametrize("seed", range(FIRST, LAST + 1))
 async def test_a_loop_behaves_as_it_does_unbroken(tmp_path, monkeypatch, seed):
     program, results, ids, answer = generate(seed), [], {}, ""

@@ -22,7 +22,9 @@ pytestmark = [
 ]
 
 
-@pytest.mark.parametrize("language", LANGUAGES)
+@pytest.mark.parametrize(
+    "language", [pytest.param(name, marks=pytest.mark.xdist_group(name)) for name in LANGUAGES]
+)
 async def test_programs_behave_as_they_do_alone(tmp_path, language):
     async with bench_in(tmp_path, Options(language)) as bench:
         examples = [each for each in EXAMPLES if not (NO_REDIS and uses(each, *REDIS))]
