@@ -168,6 +168,7 @@ class TaskWork:
     _reads: list[int] = field(default_factory=list)
     _blamed: set[int] = field(default_factory=set)
     _own_writes: dict[int, set[str]] = field(default_factory=dict)  # by the number of the ``_events`` before them
+    _tables_at: dict[int, Sequence[str]] = field(default_factory=dict)  # the same, by position
     _present: set[str] = field(default_factory=set)
     _has_background: bool = False
     _asked_at: dict[str, int] = field(default_factory=dict)  # by cause, the last entry that asks for a review
@@ -246,6 +247,7 @@ class TaskWork:
     def _apply_own_writes(self, position: int, tables: Sequence[str]) -> None:
         """A table is reported after its use, and so perhaps in the next round."""
         self._own_writes.setdefault(len(self._events), set()).update(tables)
+        self._tables_at[position] = tables
         for use in {("used", table.rpartition("#")[0]) for table in tables} & self._used:
             self._uses.append((position, use))
 
@@ -367,7 +369,9 @@ class TaskWork:
         """A database is judged by the tables of that round. If the round has changed no row, all count."""
         if use[0] in FILE_VERBS:
             return bookkeeping.covers_file(places, use[1])
-        tables = self._own_writes.get(bisect_left(self._events, (position, 0)), set())
+        tables = self._tables_at.get(position) or self._own_writes.get(
+            bisect_left(self._events, (position, 0)), ()
+        )
         is_named = any(table.startswith(f"{use[1]}#") for table in tables)
         return bookkeeping.covers_database(
             places, use[1], tables if is_named else chain(*self._own_writes.values())
@@ -425,7 +429,7 @@ class TaskWork:
         allowed = max(self._allowed.get(cause, 0) for cause in ("cut", "signed"))
         uses = [(at, use) for at, use in uses if at > allowed]
         current = [span for span in rounds if span.loop.turn == task.turn]
-        if cut := [use for at, use in uses if self._is_cut(at, current)]:
+        if cut := [use for at, use in uses if self._is_cut(at, current) and not _is_beside(at, use, current)]:
             return review_of(cut, "cut")
         kept = [span for span in rounds if span.is_finished and not span.loop.may_skip(span.call)]
         skipped = [span for span in rounds if span.loop.may_skip(span.call)]
@@ -515,6 +519,14 @@ class TaskWork:
 
 def _around(position: int, rounds: Sequence[_Round]) -> list[_Round]:
     return [span for span in rounds if position in span]
+
+
+def _is_beside(position: int, use: Use, rounds: Sequence[_Round]) -> bool:
+    """Whether a database was written to while the task waited for an answer that starts no tool."""
+    around = _around(position, rounds)
+    return bool(database_of(use[1])) and all(
+        position < span.call.answered_at and not span.orders_work for span in around
+    )
 
 
 def _any_in(positions: Sequence[int], span: _Round) -> bool:

@@ -265,11 +265,12 @@ class StepDrivers:
         return members, "is_books" in members and is_resumed
 
     async def note_own_write(self, runs: Sequence[Run], place: str, sample: str) -> None:
-        """Journals, once in each round of some runs, that code without a run writes to a table."""
+        """Journals for some runs that code without a run writes to a table; for bookkeeping, once in a round."""
         await self.judge_write(runs, {place: sample})
         for journal in map(self.journal, runs):
-            if journal.ledger is not None and ("changed", place) not in journal.run.uses.of_round:
-                journal.run.uses.of_round.add(("changed", place))
+            ledger, of_round = journal.ledger, journal.run.uses.of_round
+            if ledger is not None and not (place in ledger.books and ("changed", place) in of_round):
+                of_round.add(("changed", place))
                 note(journal, own_writes=[place])
 
     async def retries_message(self, run: Run) -> bool:

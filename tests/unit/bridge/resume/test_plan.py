@@ -1,5 +1,7 @@
 """Replay, else resume, else review."""
 
+import json
+
 import pytest
 
 from bridge.calls.stored.ledger import CallLedger
@@ -318,6 +320,18 @@ def test_a_background_write_counts_only_in_its_own_round():
     work = {0: lambda: background(ORDERS), 1: lambda: background(MESSAGES)}
     calls = journal.loop(called("add"), called("add"), work=work)
     assert (journal.plan([MESSAGES]).skipped, journal.plan([MESSAGES]).review) == (calls[:1], None)
+    journal.note("books", own_writes=[ORDERS])
+    assert journal.plan([MESSAGES]).review["cause"] == "cut"
+
+
+def test_a_background_write_before_the_last_answer_has_cut_nothing():
+    journal = Journal()
+    call = journal.ask(body(user("tea")))
+    journal.use("sql:/app.db")
+    journal.note("books", own_writes=[ORDERS])
+    journal.note("answer", call, status=200, headers=[], text=json.dumps({"choices": [{"message": said("done")}]}))
+    journal.note("books", own_writes=[MESSAGES])
+    assert journal.plan([MESSAGES]).review is None
     journal.note("books", own_writes=[ORDERS])
     assert journal.plan([MESSAGES]).review["cause"] == "cut"
 
