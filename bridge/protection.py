@@ -21,6 +21,8 @@ from bridge.lifecycle import answered
 from bridge.lifecycle.coverage import LEFT_OPEN, UNRECORDED, Use
 from bridge.lifecycle.handoff import Handoff
 from bridge.resume.bookkeeping import covers_database, covers_file, private_directories
+from bridge.resume.loops import TaskLoops
+from bridge.resume.plan import REPEATED, TaskWork, review_of
 
 PROTECTED, PROTECTED_EXCEPT, NOT_OBSERVED = "protected", "protected_except", "not_observed"
 REPLAY, RESUME, REVIEW, REPEAT = "replay", "resume", "review", "repeat"
@@ -154,7 +156,20 @@ def in_words(uses: Sequence[Use]) -> str:
     return ", ".join(map(" ".join, uses[:_NAMED_MAX])) + more
 
 
-def needing_review(uses: Iterable[Use], handoff: Handoff, books: Collection[str], *, has_loop: bool) -> list[Use]:
+def review_of_repeats(
+    handoff: Handoff, work: TaskWork, task: TaskLoops, books: Collection[str], *, from_turn: bool
+) -> Json | None:
+    """Returns the review that ``--unrecorded auto`` puts before a planned re-run, or None."""
+    coverage, uses = handoff.coverage, work.uses_outside_rounds(task, books, from_turn=from_turn)
+    has_loop = any(loop.uses_tools for loop in task.loops)
+    if not (has_loop or coverage.is_checked):  # a sample belongs to no round, and may be an idle connection
+        sampled = (use for use in coverage.further if use in coverage.unreviewed)
+        uses += [use for use in sampled if not is_declared(use[1], work.repeatable)]
+    uses = _needing_review(uses, handoff, books, has_loop=has_loop)
+    return review_of(uses, REPEATED) if uses else None
+
+
+def _needing_review(uses: Iterable[Use], handoff: Handoff, books: Collection[str], *, has_loop: bool) -> list[Use]:
     """Returns those of a task's uses outside tools and ``books`` that may happen again only after a review.
 
     The others are the application's own affair, or only begin work that the journal shows.
@@ -184,7 +199,7 @@ def _recovery(handoff: Handoff, uses: Sequence[Use], *, is_observed: bool) -> st
         return REVIEW
     repeated = [use for use in uses if not calls.has_loop or use in calls.before_loop]
     repeated = [use for use in repeated if not _is_books(use, calls.books, calls.own_writes)]
-    if coverage.is_guarded and needing_review(repeated, handoff, calls.books, has_loop=calls.has_loop):
+    if coverage.is_guarded and _needing_review(repeated, handoff, calls.books, has_loop=calls.has_loop):
         return REVIEW
     if calls.resumed or (uses and calls.has_loop):
         return RESUME

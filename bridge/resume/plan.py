@@ -25,8 +25,6 @@ from bridge.calls.stored.ledger import OPEN_QUESTION, CallPhase
 from bridge.journal import Kind
 from bridge.jsontext import Json
 from bridge.lifecycle.coverage import UNRECORDED, Use
-from bridge.lifecycle.handoff import Handoff
-from bridge.protection import needing_review
 from bridge.resume import bookkeeping
 from bridge.resume.draws import renumbered
 from bridge.resume.loops import Loop, ModelCall, TaskLoops
@@ -37,7 +35,8 @@ RESTARTS_MAX: Final = 2
 TURNED_AWAY_MAX: Final = 3
 _NAMED_MAX: Final = 20
 _DRIVER: Final = "the driver "
-_REPEAT: Final = "repeat"
+REPEATED: Final = "repeat"
+"""The cause of a review of ``uses_outside_rounds``."""
 
 
 class Plan(NamedTuple):
@@ -183,7 +182,7 @@ class TaskWork:
         elif kind is Kind.RESOLVED:
             self._allowed |= self._asked_at
             for effect in body.get("effects") or ():
-                self._allowed |= {_REPEAT: position} if effect["step"] == OPEN_QUESTION else {}
+                self._allowed |= {REPEATED: position} if effect["step"] == OPEN_QUESTION else {}
                 step = self._steps.get(int(number) if (number := effect["step"][5:]).isdecimal() else 0)
                 if step is not None:
                     step.origin, step.is_settled = "", True
@@ -339,27 +338,17 @@ class TaskWork:
             sorted(places), files, repeats=repeats, renames=bool(self.turned_away), from_answer=self.from_answer,
         )  # fmt: skip
 
-    def review_of_repeats(
-        self, task: TaskLoops, places: Collection[str], handoff: Handoff, *, from_turn: bool
-    ) -> Json | None:
-        """Returns the review of the unrecorded work that a run would do again outside the rounds, or None.
+    def uses_outside_rounds(self, task: TaskLoops, places: Collection[str], *, from_turn: bool) -> list[Use]:
+        """Returns the unrecorded work that a run would do again, and that no operator has allowed.
 
         Args:
             task: its loops. ``plan`` has judged the finished rounds, and those of the newest turn.
             places: from ``books``.
-            handoff: the task.
             from_turn: the run is sent only the client's last answer.
         """
-        coverage = handoff.coverage
         rounds = [span for span in self._rounds(task) if span.is_finished or span.loop.turn == task.turn]
-        since = max(self._allowed.get(_REPEAT, 0), self._suspended_at * from_turn)
-        uses = [use for at, use in self._work(places) if at > since and not _around(at, rounds)]
-        has_loop = any(loop.uses_tools for loop in task.loops)
-        if not (has_loop or coverage.is_checked):  # a sample belongs to no round, and may be an idle connection
-            sampled = (use for use in coverage.further if use in coverage.unreviewed)
-            uses += [use for use in sampled if not is_declared(use[1], self.repeatable)]
-        uses = needing_review(uses, handoff, places, has_loop=has_loop)
-        return review_of(uses, _REPEAT) if uses else None
+        since = max(self._allowed.get(REPEATED, 0), self._suspended_at * from_turn)
+        return [use for at, use in self._work(places) if at > since and not _around(at, rounds)]
 
     def _work(self, places: Collection[str]) -> list[tuple[int, Use]]:
         """Returns the uses that are no bookkeeping."""

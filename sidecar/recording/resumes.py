@@ -13,6 +13,7 @@ from bridge.calls.stored.ledger import FORMAT_ENTRY, RESUME_FORMAT, CallPhase
 from bridge.forks.killed_runs import KilledJournal, Parsed
 from bridge.journal import CONTENT_BEGINS, TERMINAL, Draft, Kind
 from bridge.jsontext import parse_stored, write
+from bridge.protection import review_of_repeats
 from bridge.resume import bookkeeping
 from bridge.resume.loops import CheckpointWriter, ModelCall, TaskLoops
 from bridge.resume.plan import RESTARTS_MAX, TURNED_AWAY_MAX, TaskWork, resume_entry, review_of
@@ -167,7 +168,7 @@ class Resumes:
             return True
         await journal.written()
         loops, work = await self.read(journal.task_id)
-        review = work.review_of_repeats(loops, await self.places(loops, work), handoff, from_turn=from_turn)
+        review = review_of_repeats(handoff, work, loops, await self.places(loops, work), from_turn=from_turn)
         if review is not None:
             bodies = FORMAT_ENTRY | {"format": RESUME_FORMAT}, resume_entry(handoff.attempts, review=review)
             journal.write([Draft(Kind.CALL, write(body)) for body in bodies])

@@ -100,10 +100,13 @@ async def test_an_unrecorded_counter_fails_is_not_reached_and_passes_as_advised(
 
 
 @matrix
-async def test_a_counter_is_repeated_by_the_kills_after_it_unless_it_is_recorded(project, counter):
+async def test_a_counter_needs_a_review_in_the_kills_after_it_unless_it_is_recorded(project, counter):
     port, got = counter
     task = await project.task("Count.", brief=1, counter=port)
-    assert (await killed(project, task, "--uncontained"))[:2] == (1, ["0 0 0 same", *["0 1 0 same"] * 2])
+    assert (await killed(project, task, "--uncontained"))[:2] == (
+        1,
+        ["0 0 0 same", *["0 0 1 waits for a review"] * 2],
+    )
     mended, before = await project.task("Count.", brief=1, counter=port, wrapped=1), len(got)
     assert ((await killed(project, mended))[:2], len(got)) == ((0, ["0 0 0 same"] * 4), before)
 

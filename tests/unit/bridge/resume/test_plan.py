@@ -8,6 +8,7 @@ from bridge.calls.stored.ledger import CallLedger
 from bridge.journal import Kind
 from bridge.lifecycle.answered import Unobserved
 from bridge.lifecycle.handoff import Handoff
+from bridge.protection import review_of_repeats
 from bridge.resume import bookkeeping
 from bridge.resume.transcript import Reply, ToolCall
 from tests.unit.bridge.resume.journals import Journal, body, called, result, said, user
@@ -344,7 +345,7 @@ def repeats(journal, *places, from_turn=False, sampled=()):
             handoff.calls.apply(entry)
     handoff.coverage.on_record(Unobserved(sampled))
     loops, work = journal.read(repeatable=["cache"])
-    return (work.review_of_repeats(loops, places, handoff, from_turn=from_turn) or {}).get("places", [])
+    return (review_of_repeats(handoff, work, loops, places, from_turn=from_turn) or {}).get("places", [])
 
 
 @pytest.mark.parametrize("has_loop", [False, True])
