@@ -46,7 +46,7 @@ _RECOVERIES: Final = {
     REPLAY: "a kill leads to a replay",
     RESUME: "a kill leads to a resume from the model's transcript",
     REVIEW: "a kill leads to a review",
-    REPEAT: "a kill leads to a replay that repeats what is not recorded, since the task has no tool loop",
+    REPEAT: "a kill leads to a replay that repeats what is not recorded, without a review",
 }
 LATE_USE_KEY: Final = "late-use/"
 """Before ``Config.program``, it names the stored time of that agent's last effect for an unknown, ended task."""
@@ -172,7 +172,7 @@ def review_of_repeats(
 def _needing_review(uses: Iterable[Use], handoff: Handoff, books: Collection[str], *, has_loop: bool) -> list[Use]:
     """Returns those of a task's uses outside tools and ``books`` that may happen again only after a review.
 
-    The others are the application's own affair, or only begin work that the journal shows.
+    It leaves out the application's own files and stores, and a driver or a coding agent whose work is observed.
     """
     calls = handoff.calls or CallLedger()
     created = [name for verb, name in calls.outside if verb == Verb.CREATED]

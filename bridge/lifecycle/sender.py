@@ -28,7 +28,7 @@ UNCONFIRMED: Final = "unconfirmed"
 
 RETRIED: Final = "its client was cut off without the task's id, and an equal message has since begun another task"
 REPEATS: Final = "it may be a client's retry of task {task}, which has had an effect since that client was cut off"
-ADOPTED: Final = "another command has begun it, and that may have been another agent"
+ADOPTED: Final = "the task began under another command, which may have been another agent"
 
 _SHOW_ID_IS_KNOWN: Final = frozenset({Kind.INPUT, Kind.CANCEL, *PUSHES})
 

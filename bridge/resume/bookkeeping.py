@@ -106,9 +106,9 @@ def indexes(places: Collection[str], written: Iterable[str]) -> set[str]:
 
 
 def set_up_by(directory: str, uses: Iterable[tuple[str, str]]) -> Json:
-    """Returns the members for a command before the first model call, of which only its directory is known.
+    """Returns the intent's member ``sets_up`` for a command that runs in or below a directory which its task made.
 
-    If the task has made that directory or one above it, and keeps a place there, the command ``sets_up`` that.
+    The member names that directory. The command is bookkeeping if a place turns out to be there.
     """
     made = [name for verb, name in uses if verb == Verb.CREATED and f"{directory}/".startswith(f"{name}/")]
     return {"sets_up": min(made, key=len)} if made else {}

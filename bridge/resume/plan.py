@@ -247,8 +247,8 @@ class TaskWork:
         """A table is reported after its use, and so perhaps in the next round."""
         self._own_writes.setdefault(len(self._events), set()).update(tables)
         self._tables_at[position] = tables
-        for use in {("used", table.rpartition("#")[0]) for table in tables} & self._used:
-            self._uses.append((position, use))
+        uses = (("used", table.rpartition("#")[0]) for table in tables)
+        self._uses += [(position, use) for use in uses if use in self._used]
 
     # --- The choice. ---------------------------------------------------------------------------------------------
 

@@ -163,12 +163,15 @@ class Resumes:
         """See ``ResumePlanner.may_begin``."""
         handoff, calls = journal.handoff, journal.handoff.calls
         has_uses = handoff.coverage.further or (calls is not None and (calls.unrecorded or calls.outside))
-        is_decided = handoff.coverage.asks_review or handoff.cut or self._env.compares_prompts(handoff)
+        is_decided = handoff.coverage.asks_review or handoff.cut
         if handoff.attempts < 2 or is_decided or not (has_uses and self._env.config.guards_repeats):
             return True
         await journal.written()
         loops, work = await self.read(journal.task_id)
-        review = review_of_repeats(handoff, work, loops, await self.places(loops, work), from_turn=from_turn)
+        places = await self.places(loops, work)
+        if self._env.compares_prompts(handoff):  # it has no plan, and so skips no round
+            loops = TaskLoops(decompress)
+        review = review_of_repeats(handoff, work, loops, places, from_turn=from_turn)
         if review is not None:
             bodies = FORMAT_ENTRY | {"format": RESUME_FORMAT}, resume_entry(handoff.attempts, review=review)
             journal.write([Draft(Kind.CALL, write(body)) for body in bodies])

@@ -289,7 +289,7 @@ JOBS = outside("wrote", "/srv/jobs.jsonl"), call("books", places=["/srv/jobs.jso
         ([LOOP], "replay", "a replay"),
         ([LOOP, JOBS[1]], "replay", "if start-up code changes the agent's own store"),
         ([LOOP, REDIS], "resume", "from the model's transcript"),
-        ([REDIS], "repeat", "since the task has no tool loop"),
+        ([REDIS], "repeat", "without a review"),
         ([LOOP, REDIS, ASKS], "review", "a review"),
     ],
 )

@@ -350,9 +350,9 @@ def repeats(journal, *places, from_turn=False, sampled=()):
 
 @pytest.mark.parametrize("has_loop", [False, True])
 def test_work_outside_the_rounds_needs_a_review_unless_it_is_the_applications_own(has_loop):
-    journal, history = Journal(), ["/srv/7/log/chat.jsonl", "/home/a/.app/chats/7.json", "/srv/chat.jsonl"]
+    journal, history = Journal(), ["/srv/7/log/chat.jsonl", "/home/ada/.app/chats/7.json", "/srv/chat.jsonl"]
     journal.note("outside", use=["created", "/srv/7"], rule="directory")
-    for path in ("/srv/7/index", "/home/a/.app/usage", "/home/a/.shop/ledger", "/srv/ledger", *history):
+    for path in ("/srv/7/index", "/home/ada/.app/usage", "/home/ada/.shop/ledger", "/srv/ledger", *history):
         journal.use(path, "appended to")
     for address in ("db:27017", "mail:25", "the driver lancedb"):
         journal.use(address)
@@ -360,7 +360,7 @@ def test_work_outside_the_rounds_needs_a_review_unless_it_is_the_applications_ow
     if has_loop:
         journal.loop(called("mail"), None, work={0: lambda: journal.use("queue:5672")})
     found = repeats(journal, *history)
-    assert found == ["/home/a/.shop/ledger", "/srv/ledger", *["db:27017"] * (not has_loop), "mail:25"]
+    assert found == ["/home/ada/.shop/ledger", "/srv/ledger", *["db:27017"] * (not has_loop), "mail:25"]
     unchecked = repeats(journal, *history, sampled=("cache:11211", "10.0.0.7:22"))
     assert unchecked == [*found, "the driver lancedb", *["10.0.0.7:22"] * (not has_loop)]
 
