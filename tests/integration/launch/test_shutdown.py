@@ -66,7 +66,8 @@ async def test_a_server_that_has_stopped_with_us_is_called_again_by_the_next_run
 async def test_a_run_with_unrecorded_work_gets_the_failure_and_finishes(stage, hooked):
     sidecar = Attached(stage, hooked)
     await stage.ready()
-    seen = stage.send(sidecar, f"{script(stage, WAIT + CALL)} url=http://127.0.0.1:{free_port()}/stock")
+    write = f"open('{stage.directory}/ledger', 'a').close()\n"
+    seen = stage.send(sidecar, f"{script(stage, write + WAIT + CALL)} url=http://127.0.0.1:{free_port()}/stock")
     await sidecar.noted("waits")
     sidecar.keeper.signal(signal.SIGTERM)
     await wait_for(lambda: sidecar.logged("has been told to stop"))
