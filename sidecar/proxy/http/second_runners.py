@@ -118,7 +118,11 @@ class SecondRunners:
             StoreError: the store cannot be read.
         """
         calls = run.journal.handoff.calls if run.journal is not None and run.number > 1 else None
-        if calls is None or not call.effect.guarded or call.kind in _OF_STORES:
+        if (
+            calls is None
+            or call.kind in _OF_STORES
+            or not (call.effect.guarded and self._env.config.guards_repeats)
+        ):
             return False
         has_stored = bool(calls.affected or calls.unrecorded or calls.outside)
         return has_stored and run.task in (await self._own_effects()).get(digest(call.label), ())

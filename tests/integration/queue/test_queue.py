@@ -356,6 +356,10 @@ async def test_a_superseded_run_holds_its_slot_until_it_ends_while_its_successor
 class Slow(BusyAgent):
     """Lists its tasks, and sends no event in its first turn."""
 
+    def __init__(self):
+        super().__init__()
+        self.lists = False  # it answers by itself
+
     async def _answer(self, exchange):
         if exchange.rpc["method"] == "ListTasks":
             tasks = [each.task | {"history": [each.exchange.rpc["params"]["message"]]} for each in self.turns]

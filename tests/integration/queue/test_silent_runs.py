@@ -20,11 +20,11 @@ class Silent(BusyAgent):
 
     def __init__(self, *, lists):
         super().__init__()
-        self.lists = lists
+        self.lists, self.has_list = False, lists
 
     async def _answer(self, exchange):
         if exchange.rpc["method"] == "ListTasks":
-            if not self.lists:
+            if not self.has_list:
                 return await exchange.answer(exchange.frame(error={"code": -32601, "message": "no such method"}))
             ended = (each for each in self.turns if each.task["status"]["state"] != WORKING)
             tasks = [each.task | {"history": [each.exchange.rpc["params"]["message"]]} for each in ended]

@@ -200,7 +200,8 @@ class World:
             is_over=lambda _: asyncio.sleep(0), foreign=NoForeignRequests(),
             note_late_use=lambda _: asyncio.sleep(0), note_refused_effect=lambda *_: asyncio.sleep(0),
             rehearsals_to_await=lambda *_: None, active=lambda _: self.run, functions={},
-            tasks_of=lambda _: [TASK], is_open=lambda _: asyncio.sleep(0, True), agent=None, store=None,
+            tasks_of=lambda _: [TASK], is_open=lambda _: asyncio.sleep(0, True), agent=None,
+            store=self.journal,
         )  # fmt: skip
         self.steps = StepDrivers(env, self.journal, self)
 
