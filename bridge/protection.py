@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from bridge.a2a.turns.repeats import DRIVER, unrecorded_uses, unreplayable_uses
-from bridge.admission import FORGETS, Admitted, Basis, Exempt, Verb, as_journalled, is_declared
+from bridge.admission import FILE_VERBS, FORGETS, Admitted, Basis, Exempt, Verb, as_journalled, is_declared
 from bridge.admission import settings_directory as settings_directory  # noqa: PLC0414 - released here
 from bridge.advice import described, repeatable_option
 from bridge.calls.services.coding_agents import is_coding_agent
@@ -128,6 +128,15 @@ def remaking_repeats(handoff: Handoff, repeatable: Sequence[str], *, is_hooked: 
     is_whole = is_hooked and not (coverage.has_gap or coverage.further or coverage.unreplayable)
     find_uses = unreplayable_uses if is_whole else unrecorded_uses
     return bool(find_uses(handoff.calls, repeatable, is_hooked=is_hooked))
+
+
+def writes_files_again(handoff: Handoff) -> bool:
+    """Returns whether a re-run writes files again that no workspace sets back, other than the application's own."""
+    calls = handoff.calls or CallLedger()
+    written = [use for use, rule in calls.rules.items() if use[0] in FILE_VERBS and not rule]
+    written = [use for use in written if not covers_file(calls.books, use[1])]
+    is_skipped = calls.resumed is not None and "repeats" not in calls.resumed
+    return not is_skipped and bool(_needing_review(written, handoff, calls.books, has_loop=calls.has_loop))
 
 
 def may_meet_changed_files(handoff: Handoff) -> bool:

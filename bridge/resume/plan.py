@@ -455,9 +455,7 @@ class TaskWork:
             *map(segment_of, (*(at for at, _ in self._uses), *books, *(begins_turn if self.turned_away else ())))
         }
         kept = [at for at, call in self._asked if self._steps[call].is_effect and call not in dropped]
-        # If a new message id has not helped, that store refuses an id which was drawn before an effect.
-        preludes = [*map(segment_of, sorted(begins_turn))] if self.turned_away > 1 else []
-        last_effects = {segment_of(at): at for at in kept if segment_of(at) not in preludes}
+        last_effects = {segment_of(at): at for at in kept}
         asked, withheld = [at for at, _ in self._asked], set[int]()
         begins, ends = sorted(span.start for span in skipped), sorted(span.end for span in skipped)
 

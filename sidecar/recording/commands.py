@@ -10,11 +10,10 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from bridge.admission import FILE_VERBS
 from bridge.calls.identity.keys import COMMANDS, Effect
-from bridge.calls.stored.ledger import COMMANDS_FORMAT, CallLedger, CallPhase, content_of
+from bridge.calls.stored.ledger import COMMANDS_FORMAT, CallPhase, content_of
 from bridge.lifecycle.coverage import NOT_SEEN, SEEN_LATE
-from bridge.resume.bookkeeping import covers_file
+from bridge.protection import writes_files_again
 from bridge.step_kinds import StepKind, kind_of_entry
 from bridge.steps.history import History
 from bridge.steps.kinds.command import PROCESSES
@@ -267,7 +266,8 @@ class RunCommands:
     def writes_again(self, journal: CallJournal) -> bool:
         """Returns ``Situation.writes_again``, as it is when the run takes its first recording of a command."""
         if self._writes_again is None:
-            self._writes_again = self.may_be_bypassed or _repeats_files(journal.ledger or CallLedger())
+            owned = journal.run.journal
+            self._writes_again = self.may_be_bypassed or (owned is not None and writes_files_again(owned.handoff))
         return self._writes_again
 
     async def notes(self, journal: CallJournal) -> tuple[Collection[tuple[int, str]], Collection[int]]:
@@ -286,12 +286,6 @@ class RunCommands:
                         gone = {each for each in gone if each[0] != body["call"]}
                 self._gone = gone
         return self._gone, self._late
-
-
-def _repeats_files(ledger: CallLedger) -> bool:
-    written = [path for (verb, path), rule in ledger.rules.items() if verb in FILE_VERBS and not rule]
-    is_skipped = ledger.resumed is not None and "repeats" not in ledger.resumed
-    return not (is_skipped or all(covers_file(ledger.books, path) for path in written))
 
 
 async def note_unrecorded(journal: CallJournal, use: str) -> None:

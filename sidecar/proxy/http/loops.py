@@ -60,6 +60,9 @@ class LoopCall:
             self.take_place()
 
     def _is_given_history(self, requests: RunRequests, request: Transcript) -> bool:
+        due = self._resume.due(requests, request)
+        if due is not None and (recorded := requests.task.request(due)) and requests.remembers(recorded):
+            return not self._is_signed  # its loop goes on from that request
         spliced = requests.for_provider(request, self._resume.turn(requests), is_rerun=False)
         return not self._is_signed and bool(requests.remembers(spliced))
 

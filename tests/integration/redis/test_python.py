@@ -235,7 +235,7 @@ async def test_a_task_that_has_used_redis_unrecorded_goes_on_that_way(local, ser
     for each in running(family):
         each.kill()
     local.stage.processes.remove(local.sidecar)
-    await start(local)
+    await start(local, "--unrecorded=rerun")
     await wait_for(lambda: local.sidecar.logged("completed after 2 runs"), SLOW_S)
     assert (server("GET", "n"), payments(shop)) == ("2", ["old"])
 

@@ -144,13 +144,13 @@ async def test_a_sub_agent_is_a_loop_inside_its_round(shop, call):
 
 async def test_two_conversations_with_one_text_keep_their_own_transcripts(shop):
     await shop.begin("jsonl", "pid", "title")
-    await shop.say("do add:tea", "ann")
-    await shop.say("do add:jam", "bob")
+    await shop.say("do wait:tea", "ann")
+    await shop.say("do wait:jam", "bob")
     tasks = [await shop.open("do mail:both wait:now! pay:5", context) for context in ("ann", "bob")]
     await shop.sidecar.noted("hold", 2)
     shop.kill()
     assert [said(await shop.answer(task)) for task in tasks] == [
-        f"Turn 2 is done: add {item}, mail both, wait now!, pay 5" for item in ("tea", "jam")
+        f"Turn 2 is done: wait {item}, mail both, wait now!, pay 5" for item in ("tea", "jam")
     ]
     assert (shop.mails, shop.payments, len(shop.calls)) == (["both"] * 2, ["5"] * 2, 12)
 

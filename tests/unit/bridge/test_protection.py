@@ -25,6 +25,7 @@ from bridge.protection import (
     moves_without_repeat,
     remaking_repeats,
     review_before_rerun,
+    writes_files_again,
 )
 
 HOME = "/home/a"
@@ -356,3 +357,12 @@ def test_by_default_a_use_outside_a_tool_leads_to_a_review(entries, recovery):
 )
 def test_changed_files_need_a_warning_only_if_no_review_guards_them(entries, warns):
     assert may_meet_changed_files(fold(*entries, call("local", change="wrote /srv/a"))) == warns
+
+
+@pytest.mark.parametrize(
+    ("name", "entries", "writes"),
+    [("jobs.jsonl", [], False), ("notes", [], True), ("notes", [call("resume", run=2, skipped=[4])], False)],
+)
+def test_a_rerun_writes_its_files_again_unless_they_are_its_own_or_skipped(name, entries, writes):
+    written = call("outside", use=["wrote", f"/srv/{name}"], rule="")
+    assert writes_files_again(fold(GUARDED, written, JOBS[1], *entries)) == writes

@@ -195,8 +195,6 @@ def test_beside_a_live_store_a_read_keeps_its_ids_only_for_a_later_effect(has_us
     journal.loop(None)
     journal.note("resume", turned_away=True)
     assert [at in journal.plan().withheld for at in (drawn, read)] == [not has_effect] * 2
-    journal.note("resume", turned_away=True)
-    assert {drawn, read} <= {*journal.plan().withheld}
 
 
 @pytest.mark.parametrize(("directory", "is_books"), [("/srv/7/work", True), ("/srv/8", False), ("/srv", False)])
