@@ -131,7 +131,7 @@ def remaking_repeats(handoff: Handoff, repeatable: Sequence[str], *, is_hooked: 
 
 
 def writes_files_again(handoff: Handoff) -> bool:
-    """Returns whether a re-run writes files again that no workspace sets back, other than the application's own."""
+    """Returns whether a re-run writes unsaved files again, other than the application's own."""
     calls = handoff.calls or CallLedger()
     written = [use for use, rule in calls.rules.items() if use[0] in FILE_VERBS and not rule]
     written = [use for use in written if not covers_file(calls.books, use[1])]

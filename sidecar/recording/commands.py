@@ -91,6 +91,7 @@ class RunCommands:
         self.named: set[str] = set()
         self.rewritten: set[str] = set()
         self._writes_again: bool | None = None
+        self._has_lost_orders = False  # an answer was dropped unread
         self._answers: deque[_Answer] = deque(maxlen=ANSWERS_KEPT)
         self._new_answer = asyncio.Event()
         self._begun: dict[str, bool] = {}  # by ordered text, whether it has only been replayed
@@ -113,6 +114,7 @@ class RunCommands:
         """
         known = next((each for each in self._answers if each.recording is recording), None)
         if known is None:
+            self._has_lost_orders |= len(self._answers) == ANSWERS_KEPT and self._answers[0].orders is None
             self._answers.append(_Answer(recording, so_far, renamed=renamed))
             self._new_answer.set()
         else:
@@ -263,11 +265,19 @@ class RunCommands:
         if is_question:
             await self.journal_changes(journal)
 
-    def writes_again(self, journal: CallJournal) -> bool:
-        """Returns ``Situation.writes_again``, as it is when the run takes its first recording of a command."""
-        if self._writes_again is None:
+    async def writes_again(self, journal: CallJournal) -> bool:
+        """Returns ``Situation.writes_again``. A coding agent writes only after its model has ordered an edit.
+
+        Raises:
+            CallRefused, StoreError: the journal cannot be read.
+        """
+        if self._writes_again is None:  # later, the system check may charge a command's files to the agent
             owned = journal.run.journal
-            self._writes_again = self.may_be_bypassed or (owned is not None and writes_files_again(owned.handoff))
+            self._writes_again = owned is not None and writes_files_again(owned.handoff)
+        if self.may_be_bypassed and not self._writes_again:
+            orders = [await self._orders(journal, answer) for answer in [*self._answers]]
+            are_known = not (self._has_lost_orders or any(order.has_unknown for order in orders))
+            self._writes_again = bool(self.edits) or not (journal.run.processes.coding_directory and are_known)
         return self._writes_again
 
     async def notes(self, journal: CallJournal) -> tuple[Collection[tuple[int, str]], Collection[int]]:

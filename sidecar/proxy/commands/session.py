@@ -686,7 +686,7 @@ class CommandSession(LocalPerformer):
         gone, late = await steps.commands(run).notes(journal) if needs_notes else ((), ())
         left = [each for each in result.left if (call, each[0]) not in gone]
         commands, driver = steps.commands(run), await steps.of(journal)
-        writes_again = not result.saved and commands.writes_again(journal)
+        writes_again = not result.saved and await commands.writes_again(journal)
         missing = await self._side.ask(
             leftovers.missing, left, self._root, {*commands.rewritten}, exactly=writes_again
         )
