@@ -358,9 +358,8 @@ class TaskWork:
         """A database is judged by the tables of that round. If the round has changed no row, all count."""
         if use[0] in FILE_VERBS:
             return bookkeeping.covers_file(places, use[1])
-        tables = self._tables_at.get(position) or self._own_writes.get(
-            bisect_left(self._events, (position, 0)), ()
-        )
+        of_round = self._own_writes.get(bisect_left(self._events, (position, 0)), set())
+        tables = self._tables_at.get(position, sorted(of_round))
         is_named = any(table.startswith(f"{use[1]}#") for table in tables)
         return bookkeeping.covers_database(
             places, use[1], tables if is_named else chain(*self._own_writes.values())
