@@ -36,6 +36,10 @@ METADATA_HOSTS = (
     "metadata.google.internal", "metadata",
 )  # fmt: skip
 """The clouds' metadata servers. They hand out credentials, and some refuse a request from a proxy."""
+_CREDENTIAL_URLS = (
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_EC2_METADATA_SERVICE_ENDPOINT", "GCE_METADATA_HOST",
+    "IDENTITY_ENDPOINT", "MSI_ENDPOINT", "IMDS_ENDPOINT",
+)  # fmt: skip
 
 
 class Refusal(Exception):
@@ -243,3 +247,15 @@ def points_at(url: str, port: int) -> bool:
         return parts.port == port and is_loopback(parts.hostname or "")
     except ValueError:
         return False
+
+
+def credential_hosts(env: Mapping[str, str]) -> list[RecordedHost]:
+    """Returns the metadata servers, and the servers of credentials that an environment names."""
+    found = [RecordedHost(each) for each in METADATA_HOSTS]
+    for url in filter(None, map(env.get, _CREDENTIAL_URLS)):
+        try:
+            origin, _ = split_target(url if "://" in url else f"http://{url}", "")
+        except Refusal:
+            continue
+        found.append(RecordedHost(origin.host, origin.port))
+    return found

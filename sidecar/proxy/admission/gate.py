@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -56,6 +57,7 @@ from sidecar.config.options import authority
 from sidecar.errors import StoreError
 from sidecar.proxy.admission.attribution import Attribution
 from sidecar.proxy.admission.system_check import SystemCheck
+from sidecar.proxy.routes import credential_hosts
 from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallJournal, CallRefused
 from sidecar.records import Json
@@ -97,7 +99,7 @@ class Gate:
         self._config, self._attribution, self._steps = env.config, attribution, steps
         self._waiting_journal, self._repeatable = waiting_journal, env.config.record.rules().repeatable
         self._side, self._has_suggested_workspace = env.agent_side, False
-        self.system = SystemCheck(env, self._note_seen)
+        self.system, self._issuers = SystemCheck(env, self._note_seen), credential_hosts(os.environ)
 
     # --- Reports. ------------------------------------------------------------------------------------------------
 
@@ -172,6 +174,11 @@ class Gate:
     async def _note_address(self, token: str, use: Use, function: str = "") -> Json:
         address = await self.as_declared(use.target)
         use = use._replace(target=address)
+        host, _, port = address.rpartition(":")
+        if port.isdecimal() and any(
+            server.covers(host.strip("[]").lower(), int(port)) for server in self._issuers
+        ):
+            use = use.having(Fact.PROTOCOL)
         return await self.note(token, use, write=lambda journal: journal.note_unrecorded(address, function))
 
     async def _note_seen(self, run: Run, use: Use) -> None:

@@ -21,7 +21,7 @@ import certifi
 from sidecar.agent_side.files import CERTIFICATE, system_ca_file
 from sidecar.config.recording import RecordedHost, RecordOptions
 from sidecar.errors import ConfigError
-from sidecar.proxy.routes import GOOGLE_SUFFIX, METADATA_HOSTS, Refusal, Routes, split_target
+from sidecar.proxy.routes import GOOGLE_SUFFIX, Refusal, Routes, credential_hosts, split_target
 from sidecar.util.users import SIDECAR, User
 
 EVERY_HOST = RecordedHost("*")
@@ -99,10 +99,6 @@ _DEFAULT_ADDRESSES = {
     "ANTHROPIC_BASE_URL": ("ANTHROPIC_API_KEY", "https://api.anthropic.com"),
     "GOOGLE_GEMINI_BASE_URL": ("GEMINI_API_KEY", "https://generativelanguage.googleapis.com"),
 }
-_CREDENTIAL_URLS = (
-    "AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_EC2_METADATA_SERVICE_ENDPOINT", "GCE_METADATA_HOST",
-    "IDENTITY_ENDPOINT", "MSI_ENDPOINT", "IMDS_ENDPOINT",
-)  # fmt: skip
 
 
 def fingerprint(url: str) -> str:
@@ -120,18 +116,7 @@ def masked_url(url: str) -> str:
 def unrecorded_hosts(record: RecordOptions, env: Mapping[str, str], control_port: int) -> list[RecordedHost]:
     """Returns the operator's exceptions, the servers of credentials, and the sidecar's control port."""
     own = [RecordedHost(name, control_port) for name in ("127.0.0.1", "localhost") if control_port]
-    return [*record.excepted_hosts(), *_credential_hosts(env), *own]
-
-
-def _credential_hosts(env: Mapping[str, str]) -> list[RecordedHost]:
-    found = [RecordedHost(each) for each in METADATA_HOSTS]
-    for url in filter(None, map(env.get, _CREDENTIAL_URLS)):
-        try:
-            origin, _ = split_target(url if "://" in url else f"http://{url}", "")
-        except Refusal:
-            continue
-        found.append(RecordedHost(origin.host, origin.port))
-    return found
+    return [*record.excepted_hosts(), *credential_hosts(env), *own]
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -260,7 +245,7 @@ def proxy_variables(
     if offline:
         direct = []
     elif EVERY_HOST in routes.hosts:  # the sidecar applies the user's NO_PROXY; some clients cannot parse IPv6
-        direct = [str(each) for each in _credential_hosts(env) if ":" not in each.name]
+        direct = [str(each) for each in credential_hosts(env) if ":" not in each.name]
     else:
         listed = f"{env.get('no_proxy', '')},{env.get('NO_PROXY', '')},localhost,127.0.0.1,::1"
         items = dict.fromkeys(listed.replace(",", " ").split())
