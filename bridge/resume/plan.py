@@ -122,6 +122,7 @@ class _Step:
     inserts: Sequence[str] = ()
     origin: str = ""
     is_settled: bool = False
+    can_be_looked_up: bool = False  # as a commit to Postgres can
     sets_up: str = ""
 
     def is_within(self, places: Collection[str]) -> bool:
@@ -208,6 +209,7 @@ class TaskWork:
             members = {name: body[name] for name in ("places", "inserts", "origin", "sets_up") if name in body}
             self._steps[call] = _Step(body["target"], body.get("kind", ""), is_effect, **members)
             self._steps[call].is_settled = phase == CallPhase.HELD
+            self._steps[call].can_be_looked_up = body.get("effect") == "idempotent"
             self._draws[call] = {*self._draws.get(call, ()), *body.get("ids", ())}
         if (step := self._steps.get(call)) is None:
             return
@@ -303,7 +305,8 @@ class TaskWork:
         rounds, books = self._rounds(task), self.bookkeeping_steps(places)
         strays = {call: step for call, step in self._steps.items() if step.origin and call not in books}
         has_loop = any(loop.uses_tools for loop in task.loops)
-        is_unsettled = any(not self._steps[call].is_settled or self._steps[call].origin for call in books)
+        writes = (self._steps[call] for call in books)
+        is_unsettled = any(step.origin or not (step.is_settled or step.can_be_looked_up) for step in writes)
         is_changed = self._has_background or is_unsettled or self.is_touched(places, own_writes)
         if not (self.resumes or self.from_answer or is_changed or (has_loop and (self._uses or strays))):
             return None

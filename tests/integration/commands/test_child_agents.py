@@ -171,7 +171,8 @@ async def test_a_kill_by_the_agent_stays_its_answer(bench, scribe, killer):
 
 @pytest.mark.parametrize("is_shared", [False, pytest.param(True, marks=matrix)])
 async def test_its_session_is_set_back_unless_another_program_has_written_it(bench, scribe, is_shared):
-    await bench.start()
+    # The system check may charge the person's files to the task.
+    await bench.start("--record-repeatable", f"{scribe.home}/history,{scribe.home}/1*.json")
     await bench.send({"sh": scribe.line("true")})
     await bench.results()
     await bench.send({"sh": scribe.line("--resume", scribe.edit, scribe.push, "", scribe.wait)})

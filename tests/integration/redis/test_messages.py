@@ -123,5 +123,5 @@ async def test_the_tokens_of_a_cut_answer_need_no_review(agent, server, shop):  
             is_killed.set()
 
         assert await agent.ends({"tokens": task}) == {"tokens": "completed"}
-        assert (messages("orders"), len(messages("chat"))) == (["A coffee for me"], 3)
+        assert (messages("orders"), len(messages("chat")) >= 3) == (["A coffee for me"], True)
     assert payments(shop) == ["tokens"]

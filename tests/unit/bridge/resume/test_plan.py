@@ -27,6 +27,12 @@ def test_recorded_work_is_replayed():
     assert journal.plan([MESSAGES], [ORDERS]) is None
 
 
+def test_a_commit_that_its_database_can_settle_is_replayed():
+    journal = Journal()
+    journal.note("failed", write(journal, MESSAGES, effect="idempotent"), unknown=True)
+    assert journal.plan([MESSAGES]) is None
+
+
 def test_a_task_without_a_loop_is_not_resumed_for_its_uses():
     journal = Journal()
     journal.loop(said("done"), tools=(), work={0: journal.use})
