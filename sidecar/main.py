@@ -76,6 +76,7 @@ from sidecar.ports import Store
 from sidecar.proxy.admission.attribution import Attribution
 from sidecar.proxy.offline import OfflineRecorder
 from sidecar.proxy.recorder import Recorder
+from sidecar.proxy.routes import credential_hosts
 from sidecar.proxy.server import ProxyServer
 from sidecar.push import HttpPushSender, Vault
 from sidecar.recording.driver import StepDrivers
@@ -477,7 +478,7 @@ class Sidecar:
 
         recorder = (OfflineRecorder if self.config.offline else Recorder)(
             env, lease, self.link, store, attribution, steps=self.steps, journal_of=journal_of,
-            sender=self.push_sender,
+            sender=self.push_sender, issuers=credential_hosts(os.environ),
             digest_keys=self.keys.derive("recorded credentials") if self.config.shares_key else [b"no shared key"],
         )  # fmt: skip
         self.runs.uses = recorder.gate

@@ -24,6 +24,7 @@ from bridge.steps.history import History
 from bridge.steps.kinds.catalog import rules_of
 from bridge.steps.kinds.value import Report
 from sidecar.agent_side.tree import KILL_WITHIN_S
+from sidecar.config.recording import RecordedHost
 from sidecar.errors import StoreError
 from sidecar.ports import AgentLink, EntryReader, KeyValue, PushSender
 from sidecar.proxy.admission.attribution import Attribution, Origin, ambiguous
@@ -74,11 +75,13 @@ class Recorder:
         steps: has the step machine and the journal of each run.
         sender: encrypts the secrets in recordings, and cancels children.
         digest_keys: for the digests of credentials, the current one first.
+        issuers: see ``Gate``.
     """
 
     def __init__(  # noqa: PLR0913
         self, env: Environment, lease: OwnLease, link: AgentLink, store: RecorderStore, attribution: Attribution,
         *, steps: StepDrivers, journal_of: OwnedJournalOf, sender: PushSender, digest_keys: Sequence[bytes],
+        issuers: Sequence[RecordedHost] = (),
     ) -> None:  # fmt: skip
         self._env, self._lease, self.link = env, lease, link
         self.attribution, self.steps, self.runs_of = attribution, steps, attribution.runs_of
@@ -87,7 +90,7 @@ class Recorder:
         )
         self._unattributed = UnattributedEffects(env, store, steps, journal_of)
         self.parser = CallParser(env.config, self._shared, digest_keys, self._is_active)
-        self.gate = Gate(env, attribution, steps, self._unattributed.journal)
+        self.gate = Gate(env, attribution, steps, self._unattributed.journal, issuers)
         self.sessions = StoredSessions(env, attribution, steps, self._unattributed.journal)
         self.connections = Connections(env, attribution, steps, self._shared.children.sidecars)
         self.mcp = McpSessions(self._shared, store, attribution, steps)

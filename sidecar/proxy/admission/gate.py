@@ -24,9 +24,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -54,10 +53,10 @@ from bridge.protection import is_effect
 from bridge.resume.losses import is_preventable
 from sidecar.agent_side.files import resolved
 from sidecar.config.options import authority
+from sidecar.config.recording import RecordedHost
 from sidecar.errors import StoreError
 from sidecar.proxy.admission.attribution import Attribution
 from sidecar.proxy.admission.system_check import SystemCheck
-from sidecar.proxy.routes import credential_hosts
 from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallJournal, CallRefused
 from sidecar.records import Json
@@ -90,16 +89,17 @@ class Gate:
 
     Args:
         waiting_journal: returns the journal of a run that has ended its turn, or None if its task has ended.
+        issuers: the servers that only hand out credentials.
     """
 
     def __init__(
         self, env: Environment, attribution: Attribution, steps: StepDrivers,
-        waiting_journal: Callable[[Run], Awaitable[CallJournal | None]],
+        waiting_journal: Callable[[Run], Awaitable[CallJournal | None]], issuers: Sequence[RecordedHost] = (),
     ) -> None:  # fmt: skip
         self._config, self._attribution, self._steps = env.config, attribution, steps
         self._waiting_journal, self._repeatable = waiting_journal, env.config.record.rules().repeatable
         self._side, self._has_suggested_workspace = env.agent_side, False
-        self.system, self._issuers = SystemCheck(env, self._note_seen), credential_hosts(os.environ)
+        self.system, self._issuers = SystemCheck(env, self._note_seen), issuers
 
     # --- Reports. ------------------------------------------------------------------------------------------------
 
