@@ -35,8 +35,11 @@ const scenarios = {
   },
   async lottery(_, { say }) {
     say(`number ${Math.floor(Math.random() * 1e12)}`);
-    fs.appendFileSync(`${DIRECTORY}/late`, `${Math.random()}\n`);
-    await waitForGo();
+    const file = fs.openSync(`${DIRECTORY}/late`, 'a');
+    while (!fs.existsSync(`${DIRECTORY}/die`)) await sleep(10);
+    const isFirst = fs.fstatSync(file).size === 0;
+    fs.writeSync(file, `${Math.random()}\n`);
+    if (isFirst) process.kill(process.pid, 'SIGKILL');
   },
   async password(shop, { wait }) {
     const word = randomBytes(24).toString('base64url');

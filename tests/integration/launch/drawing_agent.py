@@ -8,6 +8,7 @@ import json
 import os
 import random
 import secrets
+import signal
 import subprocess
 import sys
 import time
@@ -53,11 +54,13 @@ def branches(shop):
 
 def lottery(_):
     yield f"number {random.randint(0, 10**12)}"
-    late = random.random()
     with (DIRECTORY / "late").open("a") as file:
-        file.write(f"{late}\n")
-    while is_first_run():  # without a word
-        time.sleep(0.01)
+        while not (DIRECTORY / "die").exists():
+            time.sleep(0.01)
+        is_first = not file.tell()
+        print(random.random(), file=file, flush=True)
+        if is_first:  # at once, since the answer to any probe would report the draw
+            os.kill(os.getpid(), signal.SIGKILL)
 
 
 def password(shop):

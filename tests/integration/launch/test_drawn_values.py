@@ -5,23 +5,22 @@ All scenarios of one language share an agent and its kill.
 
 import asyncio
 import json
-import os
 import re
 import shutil
-import signal
 import sys
 import time
 from collections import defaultdict
 from pathlib import Path
 from types import SimpleNamespace
 
+import psutil
 import pytest
 import pytest_asyncio
 
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from sidecar.testing.processes import wait_for
-from tests.integration.launch.conftest import Launched
+from tests.integration.launch.conftest import Launched, running
 from tests.integration.support.commands import command
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.stage import staged
@@ -99,7 +98,9 @@ async def world(request, tmp_path_factory):
         await asked.ended()
         second = int(time.time())
         await wait_for(lambda: int(time.time()) > second)
-        os.kill(int((directory / "pid").read_text()), signal.SIGKILL)
+        agent = psutil.Process(int((directory / "pid").read_text()))
+        (directory / "die").touch()  # the lottery draws once more, and kills its process
+        await wait_for(lambda: not running([agent]))
         (directory / "go").touch()
         yield World(
             stage=stage, sidecar=sidecar, seen=seen, requests=requests, directory=directory, url=target.url
