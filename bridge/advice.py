@@ -534,10 +534,10 @@ CASES: Final[Mapping[str, Case]] = {
     ),
     "unrecorded/memory": Case(
         MAY_RUN,
-        "A resume has skipped a finished round, because the agent {use} there. A later tool's result now lacks a "
-        "value from that round, so the agent has lost something that it held in memory, such as a cart's item.",
+        "A resume must skip a finished round, because the agent {use} there. That round may also have left "
+        "something in the agent's memory, such as a cart's item, which is now lost.",
         "Compare the tools' results in dhp-sidecar calls with what the task has yet to do.",
-        (Choice("resolve", "The task does not need that value", _RUN_AGAIN),),
+        (Choice("resolve", "The task needs nothing from that memory", _RUN_AGAIN),),
         _RECORD_USES,
         subject="the task, whose agent has lost memory",
     ),

@@ -6,8 +6,8 @@ pid file count too. The id of a task or a call is no evidence, and nor is the me
 
 A ``books`` entry names such ``places``. It also says which other written files are ``present`` or ``gone``. With
 ``background``, code that may work for any task has written to those places, unrecorded. ``own_writes`` are the
-tables that code without a run has written to in this round. ``stores`` are the unrecorded servers to which the
-agent has a connection open at its first model call. The intent of a write to a database has its ``places``, those
+tables that code without a run has written to in this round. ``stores`` are the unrecorded databases to which
+the agent has a connection at its first model call. The intent of a write to a database has its ``places``, those
 that it ``inserts`` into, and ``is_books`` if all are known to be bookkeeping.
 """
 
@@ -35,6 +35,9 @@ SETTLED: Final = "settled"
 _OF_LOCKS: Final = re.compile(r"[#_](?:lock|lease|heartbeat)s?\Z")
 _TEMPORARY: Final = re.compile(r"\A\.?tmp\w*\Z|\.te?mp\b")
 _HIDDEN: Final = re.compile(r"(?:/[^/]+)*?/\.(?:local/[^/]+/|config/|cache/)?[^/]+(?=/)")
+_DATABASE_CLIENT: Final = re.compile(
+    r"(?i)sql|postgres|pg8000|mongo|^motor$|maria|tedious|oracle|cassandra|neo4j|memcache|redis|valkey|db$"
+)
 _WRITES: Final = re.compile(r"(?i)\b(?:insert|update|delete|replace|merge)\b")
 _INSERTS: Final = re.compile(r"(?i)\s*insert\b")
 
@@ -65,6 +68,11 @@ def _plain_part(text: str) -> str:
 def has_mark(text: str, marks: Iterable[Mark]) -> bool:
     """Returns whether a write has any evidence."""
     return any(all(part in text for part in mark) for mark in marks)
+
+
+def is_database_client(packages: Iterable[str]) -> bool:
+    """Returns whether a connection's server may keep the conversation, by the packages that use it."""
+    return any(map(_DATABASE_CLIENT.search, packages))
 
 
 def place_of(target: str, name: str) -> str:

@@ -1,4 +1,4 @@
-"""Decides whether a run may have an effect although its agent was not given the conversation's earlier turns."""
+"""Decides whether a run may have an effect although its agent has lost its memory of earlier turns or rounds."""
 
 from __future__ import annotations
 
@@ -15,6 +15,14 @@ _WORD: Final = re.compile(r"[A-Z]?[a-z]+")
 _CHANGES: Final = frozenset(
     ("add", "append", "change", "choose", "clear", "put", "remember", "remove", "select", "set", "store", "update")
 )
+_READS: Final = frozenset(
+    ("check", "fetch", "find", "get", "glob", "grep", "list", "lookup", "query", "read", "search", "show", "view")
+)
+
+
+def only_reads(tool: str) -> bool:
+    """Returns whether a tool is named for a read."""
+    return not changes_memory([tool]) and any(word.lower() in _READS for word in _WORD.findall(tool))
 
 
 def changes_memory(tools: Iterable[str]) -> bool:

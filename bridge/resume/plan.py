@@ -19,7 +19,7 @@ from itertools import chain
 from math import inf
 from typing import Any, Final, NamedTuple
 
-from bridge.admission import FILE_VERBS, Admitted, as_journalled, is_declared
+from bridge.admission import FILE_VERBS, Admitted, Verb, as_journalled, is_declared
 from bridge.advice import described
 from bridge.calls.stored.ledger import OPEN_QUESTION, CallPhase
 from bridge.journal import Kind
@@ -28,6 +28,7 @@ from bridge.lifecycle.coverage import UNRECORDED, Use
 from bridge.resume import bookkeeping
 from bridge.resume.draws import renumbered
 from bridge.resume.loops import Loop, ModelCall, TaskLoops
+from bridge.resume.losses import only_reads
 from bridge.step_kinds import StepKind, database_of
 
 RESTARTS_MAX: Final = 2
@@ -37,6 +38,8 @@ _NAMED_MAX: Final = 20
 _DRIVER: Final = "the driver "
 REPEATED: Final = "repeat"
 """The cause of a review of ``uses_outside_rounds``."""
+MEMORY: Final = "memory"
+"""The cause of a review of what a skipped round has left in the agent's memory."""
 
 
 class Plan(NamedTuple):
@@ -325,6 +328,8 @@ class TaskWork:
         dropped = {*dirty, *books, *self._inside(skipped, rounds), *self._not_its_own(strays, rounds)}
         if not self.may_repeat and (review := self._review(task, rounds, uses)) is not None:
             return Plan(review=review)
+        if not (self.may_repeat or self.is_allowed(MEMORY)) and (mixed := self._mixed_uses(skipped, uses, books)):
+            return Plan(review=review_of(mixed, MEMORY))
         dropped |= self._live_reads(dropped)
         sides = [loop.calls[0].call for loop in task.loops if not loop.uses_tools and has_loop]
         withheld, omitted = self._withheld(rounds, skipped, dropped, books)
@@ -428,6 +433,26 @@ class TaskWork:
             is_signed = any(span.call.is_signed for span in _around(repeated[0][0], kept))
             return review_of((use for _, use in repeated), "signed" if is_signed else "cut")
         return None
+
+    def _mixed_uses(
+        self, skipped: Sequence[_Round], uses: Sequence[tuple[int, Use]], books: Collection[int]
+    ) -> list[Use]:
+        """Returns the uses of the skipped rounds in which one of several tools may only have changed memory.
+
+        Each tool that is not named for a read must account for an effect or a use. A read may account for a
+        connection.
+        """
+        mixed: list[Use] = []
+        for span in skipped:
+            names = {call.name for call in span.call.reply.calls} if span.call.reply else set()
+            if len(names) < 2:
+                continue
+            used = {use: None for at, use in uses if at in span}
+            effects = {call for at, call in self._asked if at in span and self._steps[call].is_effect} - {*books}
+            readers, connections = sum(map(only_reads, names)), sum(verb == Verb.USED for verb, _ in used)
+            if len(used) + len(effects) - min(readers, connections) < len(names) - readers:
+                mixed += used
+        return mixed
 
     def _is_cut(self, position: int, rounds: Sequence[_Round]) -> bool:
         """Whether a use would happen again: in a tool that the kill has cut, or in plain code after a loop."""

@@ -18,6 +18,7 @@ from bridge.jsontext import object_at
 from bridge.resume import bookkeeping
 from bridge.resume.bookkeeping import Mark
 from bridge.resume.transcript import Reply
+from bridge.step_kinds import database_of
 from sidecar.agent_side.files import holding
 from sidecar.errors import StoreError
 from sidecar.ports import KeyValue
@@ -35,6 +36,12 @@ _KEY = "books/"
 def digest(name: str) -> str:
     """Returns the form in which a name that may hold a user's id or a secret is stored."""
     return sha256(name.encode(errors="replace")).hexdigest()[:16]
+
+
+def as_stored(place: str) -> str:
+    """Returns a table or a key as journals name it."""
+    target, _, name = place.partition("#")
+    return bookkeeping.place_of(target, name if database_of(target) else digest(name))
 
 
 class RunMarks:

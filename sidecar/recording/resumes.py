@@ -21,13 +21,12 @@ from bridge.resume.requests import Lost, RunRequests
 from bridge.resume.splices import Splice
 from bridge.resume.transcript import Reply, Transcript
 from bridge.run.transitions import DIVERGED_RUN
-from bridge.step_kinds import database_of
 from bridge.steps.history import History
 from sidecar.agent_side.files import absent
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
 from sidecar.errors import SecretUnreadable
 from sidecar.ports import EntryReader, KeyValue, Sealer
-from sidecar.recording.bookkeeping import Bookkeeping, RunMarks, digest
+from sidecar.recording.bookkeeping import Bookkeeping, RunMarks, as_stored
 from sidecar.recording.journal import CallJournal, CallRefused, fenced, in_review
 from sidecar.records import Json
 from sidecar.runtime.environment import Environment
@@ -72,11 +71,7 @@ class Resumes:
     @property
     def own_writes(self) -> OwnWrites:
         """The places that the agent's process has changed without a task, as journals name them."""
-        names = ((place.partition("#"), verbs) for place, verbs in self._own_writes().items())
-        return {
-            bookkeeping.place_of(target, name if database_of(target) else digest(name)): verbs
-            for (target, _, name), verbs in names
-        }
+        return {as_stored(place): verbs for place, verbs in self._own_writes().items()}
 
     async def read(self, task: str) -> tuple[TaskLoops, TaskWork]:
         """Returns a task's loops and its work."""

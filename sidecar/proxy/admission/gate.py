@@ -14,7 +14,7 @@ agent's ``function`` that uses it. The answer may have:
 - ``idle``: no run is at work, so code without a run reports nothing until the next message.
 
 Code without a run names a table that it has written with ``changed=TARGET#TABLE`` and a ``verb``.
-Start-up code names one that it has read with the verb ``select``.
+Start-up code names a table or a Redis key that it has read with the verb ``select``.
 
 A request that goes round the proxy, such as a WebSocket's handshake, is first named to ``GET /.dhp/direct?url=``,
 so that a cap can refuse a model's.
@@ -50,6 +50,7 @@ from bridge.admission import (
 from bridge.calls.identity.keys import COMMANDS
 from bridge.calls.stored.ledger import GATE_FORMAT, CallPhase
 from bridge.protection import is_effect
+from bridge.resume.bookkeeping import is_database_client
 from bridge.resume.losses import is_preventable
 from sidecar.agent_side.files import resolved
 from sidecar.config.options import authority
@@ -57,6 +58,7 @@ from sidecar.config.recording import RecordedHost
 from sidecar.errors import StoreError
 from sidecar.proxy.admission.attribution import Attribution
 from sidecar.proxy.admission.system_check import SystemCheck
+from sidecar.recording.bookkeeping import as_stored
 from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallJournal, CallRefused
 from sidecar.records import Json
@@ -111,7 +113,7 @@ class Gate:
         if action == "claimed":
             self.system.note_claim(name)
         elif action == "changed" and report.get("verb") == "select":
-            self._attribution.agent.process.note_load(name)
+            self._attribution.agent.process.note_load(as_stored(name))
         elif action == "changed":
             self._attribution.note_own_write(name, report.get("verb", ""))
             with suppress(CallRefused, StoreError):
@@ -135,7 +137,9 @@ class Gate:
             return await self._note_change(token, use, report.get("real", ""))
         return {}
 
-    async def note_connection(self, token: str, address: str, facts: str = "", function: str = "") -> Json:
+    async def note_connection(
+        self, token: str, address: str, facts: str = "", function: str = "", callers: Sequence[str] = ()
+    ) -> Json:
         """Takes a report about a connection that does not lead through the proxy, or about a database."""
         use = Use(Verb.USED, address, _facts(facts))
         token = self._attribution.foreign.checked(token.removesuffix("?"))
@@ -143,6 +147,8 @@ class Gate:
             return self._note_foreign(use)
         if not token and self.system.is_claimed(address):  # a pool's own traffic
             use = use.having(Fact.STORE)
+        if is_database_client(callers):
+            self.system.databases[await self.as_declared(address)] = None
         self.system.note_report(use, token)
         return await self._note_address(token, use, function) or self._lifetime(token, use)
 

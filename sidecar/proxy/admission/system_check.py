@@ -67,6 +67,7 @@ class SystemCheck:
 
     Attributes:
         directory: the agent's working directory; "" until the system has shown the agent.
+        databases: the unrecorded addresses that the agent uses through a database's client.
     """
 
     def __init__(self, env: Environment, on_use: Callable[[Run, Use], Awaitable[object]]) -> None:
@@ -75,6 +76,7 @@ class SystemCheck:
         self._listeners: Servers = ()  # they stand for the servers until a hook names one
         self._lacks_hook = False
         self._reports = BoundedDict[str, _Report](REPORTS_MAX)
+        self.databases = BoundedDict[str, None](SERVERS_MAX)
         self._claims = BoundedDict[str, None](REPORTS_MAX)
         self._earlier_uses = BoundedDict[Use, None](SERVERS_MAX)  # unexplained, and invisible after a kill
         self._runs: set[Run] = set()
@@ -220,7 +222,8 @@ class SystemCheck:
             await asyncio.gather(*(self._charge(run, its_uses) for run, its_uses in charges if its_uses))
             connected = set(chain.from_iterable(map(_keys, found.connections)))
             for run in runs:
-                run.uses.connected = {address for address in run.uses.unrecorded if _key(address) in connected}
+                databases = run.uses.unrecorded & self.databases.keys()
+                run.uses.connected = {address for address in databases if _key(address) in connected}
             if self._timer is not None:
                 self._timer.cancel()
             pause_s = max(PAUSE_S, min(found.cpu_s / CPU_SHARE, 10 * PAUSE_S))

@@ -10,6 +10,7 @@ from bridge.calls.content.streams import events_of
 from bridge.calls.stored.ledger import RESUME_FORMAT, content_of
 from bridge.jsontext import write
 from bridge.resume.loops import OTHER
+from bridge.resume.plan import MEMORY
 from bridge.resume.requests import Match, RunRequests
 from bridge.resume.transcript import TOOL_MEMBERS, Reply, Transcript
 from bridge.steps.records import Recording
@@ -56,7 +57,7 @@ class LoopCall:
         self._step.is_extra = self._requests is not None and self._requests.places.is_extra(request)
         if self._history.resumes:
             if self._requests is not None and self._requests.places.lacks_memory(request):
-                await self._resume.require_review("memory")
+                await self._resume.require_review(MEMORY)
             self.take_place()
 
     def _is_given_history(self, requests: RunRequests, request: Transcript) -> bool:

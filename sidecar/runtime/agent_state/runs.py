@@ -406,7 +406,7 @@ class RunUses:
     Attributes:
         note, note_call: see ``note_use`` and ``note_call`` of ``UnrecordedWatch``.
         unrecorded: the addresses of the connections that are journalled as not recorded.
-        connected: those of them to which the agent had a connection at the system check's last look.
+        connected: the databases among them to which the agent had a connection at the system check's last look.
         functions: each of those addresses with an agent's function that has used it.
         browsing: the agent's functions that have opened a page in a browser.
         unmetered: the addresses among those that lead to a model.

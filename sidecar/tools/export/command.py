@@ -86,9 +86,10 @@ def run(
 
 
 def _is_of_earlier_release(entries: Sequence[Entry]) -> bool:
-    """Such a task is exported whole, as its release did."""
-    accepted = parse_stored(entries[0].body or b"{}").get("accepted")
-    return accepted is not None and "format" not in accepted
+    """Whether a hook has watched the task before 0.5.0 brought the system check. It is exported as it was then."""
+    accepted = parse_stored(entries[0].body or b"{}").get("accepted") or {}
+    members = {name for entry in entries if entry.kind is Kind.BOUND for name in parse_stored(entry.body or b"{}")}
+    return "format" not in accepted and "hooked" in members and "checked" not in members
 
 
 def _list_secrets(redaction: Redaction, *, redact: bool) -> None:

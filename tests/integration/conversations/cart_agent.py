@@ -141,6 +141,8 @@ def turn(context, item, *words):
         stock[item] -= 1
         if "stock in sql" in TRAITS:
             sql("UPDATE goods SET stock = stock - 1 WHERE item = ?", item)
+        elif "stock in redis" in TRAITS:
+            counts.decr("stock")
         else:
             call("/take", {"item": item})
     audit.warning("%s,%s", context, item)
@@ -192,6 +194,9 @@ else:
     audit.addHandler(logging.NullHandler())
 if "stock in sql" in TRAITS:
     stock.update(sql("SELECT item, stock FROM goods"))
+elif "stock in redis" in TRAITS:
+    counts = __import__("redis").Redis.from_url(SETTINGS["redis"])
+    stock["tea"] = int(counts.get("stock"))
 elif "stock" in TRAITS:
     stock.update(call("/stock"))
 note("start")

@@ -11,8 +11,9 @@ import pytest
 from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
 from sidecar.testing.stage import V1
-from tests.frameworks.environments import python_of
+from tests.frameworks.environments import node_modules, python_of
 from tests.integration.conversations.conftest import Talk, notices, said
+from tests.integration.databases.conftest import query
 from tests.integration.local.conftest import SLOW_S
 from tests.integration.redis.conftest import server  # noqa: F401
 from tests.integration.support.raw_agent import RawAgent
@@ -20,7 +21,10 @@ from tests.integration.support.stage import message
 from tests.matrix import matrix
 
 AGENT = Path(__file__).with_name("cart_agent.py")
+NODE_PACKAGES = Path(__file__).parents[2] / "generator" / "node_packages"
 IN_LIBRARIES = ("alru_cache", "cachetools", "redis")
+CACHES = ("functools", "dict", "named dict", "database", *IN_LIBRARIES, "none")
+NODE_CACHES = ("map", "promise", "catalog", "redis", "none")
 or_control = pytest.mark.parametrize("kills", matrix([True, False]), ids=["kill", "control"])
 
 
@@ -43,8 +47,12 @@ class Store(Talk):
         )
 
     async def open(self, *traits, **settings):
-        python = sys.executable if {*traits}.isdisjoint(IN_LIBRARIES) else python_of("caches")
+        python = sys.executable if {*traits}.isdisjoint([*IN_LIBRARIES, "stock in redis"]) else python_of("caches")
         await self.start([python, AGENT], arguments=[json.dumps({"shop": self.url, "traits": traits} | settings)])
+
+    async def open_node(self, trait, **settings):
+        settings |= {"shop": self.url, "traits": [trait], "modules": str(node_modules(NODE_PACKAGES))}
+        await self.start(["node", AGENT.with_suffix(".cjs")], arguments=[json.dumps(settings)])
 
     async def restart(self, kills=True):
         if kills:
@@ -136,16 +144,17 @@ async def test_a_conversation_goes_back_only_to_the_same_credentials(store, kill
 
 
 @pytest.mark.parametrize(
-    "cache",
-    matrix(
-        ["functools", "dict", "named dict", "database", *IN_LIBRARIES, "none"], ci=["functools", "dict", "redis"]
-    ),
+    ("cache", "is_node"),
+    [
+        *matrix([(cache, False) for cache in CACHES], ci=["functools", "dict", "redis"]),
+        *matrix([(cache, True) for cache in NODE_CACHES], ci=["map", "promise"]),
+    ],
 )
-async def test_a_new_customer_does_not_pay_a_restored_price(store, request, cache):
+async def test_a_new_customer_does_not_pay_a_restored_price(store, request, cache, is_node):
     redis = request.getfixturevalue("server") if cache == "redis" else None
     if redis:
         redis("SET", "tea", 10)
-    await store.open(cache, ttl=600, redis=redis and redis.url)
+    await (store.open_node if is_node else store.open)(cache, ttl=600, redis=redis and redis.url)
     assert said(await store.tell("tea")) == "tea costs 10"
     await store.kill()
     store.price = 20
@@ -155,6 +164,7 @@ async def test_a_new_customer_does_not_pay_a_restored_price(store, request, cach
     assert said(await store.tell("checkout")) == "paid 15"
     await store.tell("tea", "new")
     assert said(await store.tell("checkout", "new")) == "paid 25"
+    assert said(await store.tell("checkout")) == "paid 15"
 
 
 @pytest.mark.matrix
@@ -181,9 +191,19 @@ async def test_a_cached_singleton_keeps_its_carts(store):
 
 
 @or_control
-@pytest.mark.parametrize("place", ["stock", "stock in sql"])
-async def test_stock_that_is_loaded_at_the_start_is_lowered_once(store, place, kills):
-    await store.open(place)
+@pytest.mark.parametrize(
+    ("place", "is_node"),
+    [("stock", False), *((f"stock in {kind}", is_node) for kind in ("sql", "redis") for is_node in (False, True))],
+)
+async def test_stock_that_is_loaded_at_the_start_is_lowered_once(store, request, place, is_node, kills):
+    settings = {}
+    if place == "stock in redis":
+        (redis := request.getfixturevalue("server"))("SET", "stock", 5)
+        settings["redis"] = redis.url
+    elif is_node:
+        settings["postgres"] = request.getfixturevalue("postgres_url")
+        query(settings["postgres"], "CREATE TABLE goods AS SELECT 5 AS stock")
+    await (store.open_node if is_node else store.open)(place, **settings)
     await store.tell("tea take")
     await store.tell("tea", "browsing")
     await store.restart(kills)

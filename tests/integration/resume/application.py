@@ -42,7 +42,7 @@ TOOLS = (
     "echo",
     "settle",
 )
-unsaved, queued = [], queue.Queue()
+unsaved, brokers, queued = [], [], queue.Queue()
 
 
 def note(what, **details):
@@ -137,12 +137,18 @@ def use(context, tool, what):  # noqa: C901
     """``what`` may end in ``!``, after which the first process waits to be killed."""
     if tool == "add":
         carts[context].append(what)
+        if "mails additions" in TRAITS:
+            use(context, "mail", what)
     elif tool == "list":
         what = " ".join(carts[context])
     elif tool == "mail":
         with socket.create_connection(("127.0.0.1", SETTINGS["mail"])) as server:
             server.sendall(f"{what} {uuid.uuid4()}\n".encode())
             server.recv(2)
+    elif tool == "publish":  # its connection stays open, as a message broker's does
+        brokers.append(socket.create_connection(("127.0.0.1", SETTINGS["mail"])))
+        brokers[-1].sendall(f"{what}\n".encode())
+        brokers[-1].recv(2)
     elif tool == "write":
         with (DATA / "ledger").open("a") as file:
             print(what, file=file)

@@ -116,12 +116,29 @@ async def test_plain_code_between_two_calls_is_never_skipped(shop, tool, reason)
     assert (review["reason"], shop.mails + shop.payments) == (reason, ["5"])
 
 
-@pytest.mark.parametrize(("tool", "reason"), [("list", "unrecorded"), ("checkout", "diverged")])
-async def test_memory_that_a_skipped_round_has_visibly_lost_needs_a_review(shop, tool, reason):
+@pytest.mark.parametrize("call", [2, 3])
+async def test_a_cart_whose_tool_has_shared_a_skipped_round_is_not_checked_out_unasked(shop, call):
     await shop.begin()
-    shop.kills = [4]
-    review = await shop.in_review(await shop.open(f"do add:tea&mail:ann add:jam {tool}:now checkout:again"))
-    assert (review["reason"], shop.mails, shop.payments) == (reason, ["ann"], ["tea+jam"] * (tool == "checkout"))
+    shop.kills = [call]
+    review = await shop.in_review(task := await shop.open("do add:tea&mail:ann add:jam checkout:now"))
+    assert (review["cause"], shop.mails, shop.payments) == ("memory", ["ann"], [])
+    await shop.allow(task)
+    await shop.answer(task)
+    assert (shop.mails, shop.payments) == (["ann"], ["jam"])
+
+
+async def test_a_round_in_which_every_tool_has_left_a_trace_is_skipped(shop):
+    await shop.begin()
+    shop.kills = [3]
+    await shop.say("do add:tea mail:ann&write:one&pay:5 checkout:now")
+    assert (shop.mails, shop.payments, shop.file("ledger").read_text()) == (["ann"], ["5", "tea"], "one\n")
+
+
+async def test_memory_that_a_skipped_round_has_visibly_lost_needs_a_review(shop):
+    await shop.begin("mails additions")
+    shop.kills = [3]
+    review = await shop.in_review(await shop.open("do add:tea list:now checkout:now"))
+    assert (review["cause"], shop.mails, shop.payments) == ("memory", ["tea"], [])
 
 
 async def test_a_finished_round_whose_effect_differs_is_skipped(shop):

@@ -25,7 +25,7 @@ async def outlook(shop, task):
 
 
 @pytest.mark.parametrize("traits", [("no model",), ("jsonl",)], ids=["plain code", "before a loop"])
-@pytest.mark.parametrize("tool", ["mail", "write"])
+@pytest.mark.parametrize("tool", ["mail", "publish", "write"])
 async def test_an_unrecorded_write_outside_a_tool_happens_again_only_after_a_review(shop, traits, tool):
     await shop.begin(*traits)
     if traits == ("jsonl",):

@@ -1,5 +1,5 @@
 // @ts-check
-// Reports the tables that start-up code and background loops change.
+// Reports the tables that start-up code and background loops change, and the tables and keys that start-up code loads.
 'use strict';
 
 const { inspect } = require('node:util');
@@ -13,6 +13,8 @@ const COMMON = String.raw`--[^\n]*|/\*.*?\*/|'[^']*'|"[^"]*"`;
 const SQLITE_TOKENS = new RegExp(String.raw`${COMMON}|\x60[^\x60]*\x60|\[[^\]]*\]`, 'gs');
 const POSTGRES_TOKENS = new RegExp(String.raw`(?<![\w$])(?:[eE]'(?:\\.|[^'\\])*'|(\$(?:[^\W\d]\w*)?\$).*?\1)|${COMMON}`, 'gs');
 const WRITE = /\b(insert|replace|merge|delete|(?<!for |key |do |on )update)(?: or \w+)?(?: into| from|(?<=update(?: or \w+)?))(?: only)? (?:[\p{L}\d_$]+ ?\. ?)*([\p{L}\d_$]+)/gu;
+
+const READ = /(?<=\b(?:from|join)\s+(?:\w+\.)?)\w+\b(?!\.)/g;
 
 const SAMPLES_MAX = 30;
 const SAMPLE_CHARS = 1000;
@@ -46,12 +48,23 @@ function report(target, name, verb, values) {
 }
 
 /**
+ * Reports the tables or keys that the calling code reads, if it is start-up code.
+ * @param {string} target
+ * @param {unknown[]} names
+ */
+function noteLoads(target, names) {
+  if (runs.hasServed() || !isOwnCode()) return;
+  for (const name of names.map(String)) if (!reported.has(keyOf(target, name, 'select'))) report(target, name, 'select', '');
+}
+
+/**
  * Returns a function to call if a text of SQL has changed a row, or undefined if that needs no report.
  * @param {string} target
  * @param {string} text
  * @param {unknown} parameters
  */
 function reporterOf(target, text, parameters) {
+  if (!runs.hasServed() && /^\s*select\b/i.test(text)) noteLoads(target, text.toLowerCase().replace(/["`]/g, '').match(READ) ?? []);
   if (!(isOwnCode() && /insert|replace|merge|update|delete/i.test(text))) return undefined;
   /** @type {(token: string) => string} */
   const plain = (token) => ('"`['.includes(token[0]) ? token.slice(1, -1).replace(/[^\p{L}\d]/gu, '_') : ' ');
@@ -66,4 +79,4 @@ function beginRound() {
   for (const [key, count] of reported) reported.set(key, Math.min(count, SAMPLES_MAX - 1));
 }
 
-module.exports = { beginRound, reported, reporterOf };
+module.exports = { beginRound, noteLoads, reported, reporterOf };

@@ -105,6 +105,7 @@ function report(run, action, target, facts = [], packages = []) {
   if (!answers || answers.ofRound.has(exact) || answers.known.has(exact) || answers.known.has(general)) return undefined;
   const isFile = FILE_ACTIONS.includes(action);
   const members = { [action]: target.slice(-TARGET_MAX), ...about, ...(isFile && { real: resolved(target).slice(-TARGET_MAX) }) };
+  if (action === 'address') members.callers = callers().join();
   /** @type {Answer | undefined} */
   const answer = proxy.report(action === 'address' ? 'unrecorded' : 'local', members, token);
   if (answer?.error) return run ? answer.error : undefined;

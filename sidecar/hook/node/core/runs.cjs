@@ -28,6 +28,10 @@ class Run {
   ownIds = new Map();
   /** The run of the turn before it, whose values the agent may remember. */
   previous;
+  /** Stands for its conversation, whose runs in this process share it. */
+  conversation = {};
+  /** How many HTTP calls, statements and Redis commands it has made. */
+  calls = 0;
   /** Its `Draws`, once it has any. */
   draws;
   /** Its `RunDatabases`, once it has used one. */
@@ -173,6 +177,7 @@ function ofMessage(token, after) {
   const run = known.get(token) ?? new Run(token);
   const previous = known.get(after);
   if (previous && !known.has(token)) [run.previous, previous.previous] = [previous, undefined];
+  run.conversation = previous?.conversation ?? run.conversation;
   known.delete(token);
   if (known.set(token, run).size > RUNS_MAX) known.delete(known.keys().next().value);
   return run;

@@ -10,6 +10,7 @@ const background = require('../core/background.cjs');
 const { drawsOf } = require('./draws.cjs');
 const frames = require('../core/frames.cjs');
 const fresh = require('./fresh.cjs');
+const { noteLoads } = require('../core/own_writes.cjs');
 const { guarded } = require('../core/patching.cjs');
 const proxy = require('../core/proxy.cjs');
 const { beforeUse } = require('../core/reports.cjs');
@@ -43,6 +44,7 @@ const OF_CONNECTION = new Set(
 const OF_CHANNELS = /^([PS]?(UN)?SUBSCRIBE|MONITOR)$/;
 /** A replay would not change the connection as these do. Two of them have passwords. */
 const NEVER_IN_STEP = /^(AUTH|HELLO|MONITOR|QUIT|RESET|SELECT|WATCH|[PS]?(UN)?SUBSCRIBE)$/;
+const LOADING = /GET|RANGE|MEMBERS|VALS/;
 const TAKING = /^(B?([LR]POP|RPOPLPUSH|LMOVE|[LZ]MPOP|ZPOPM(IN|AX))|XREAD(GROUP)?)$/;
 const QUEUES_MAX = 4096;
 /** A read with a longer reply is made again as a step, and so are the run's further ones of its name. */
@@ -175,6 +177,10 @@ class Connection {
     this.isRecorded = path ? IS_PRIVATE : proxy.records(this.#server);
   }
 
+  get #target() {
+    return this.#server.path ?? proxy.authorityOf(this.#server);
+  }
+
   /** Reports a use that is not recorded. Returns an error if the run must not make it. */
   report() {
     return beforeUse(this.#server, runs.current());
@@ -194,9 +200,11 @@ class Connection {
     // A recorded function is protected as a whole.
     if (!(run && isStep && this.isRecorded) || run.token.startsWith('fn')) {
       const isUse = !run && takes.length ? noteWorker(takes) : others.length > 0 || inner.length < batch.commands.length;
+      for (const command of this.isRecorded ? others : []) if (LOADING.test(nameOf(command))) noteLoads(this.#target, command.slice(1));
       const refusal = isUse && !runs.isInProbe() ? this.report() : undefined; // as for a rate limiter in middleware
       return this.after(() => this.#pass(batch, refusal));
     }
+    run.calls += 1;
     return background.withCurrentDoubt(() => {
       const known = background.tokenWhenKnown(run);
       return this.#inTurn(run, takes.length > 0, async () => {
@@ -299,7 +307,7 @@ class Connection {
     const asBytes = commands.map((command) => command.map((each) => Buffer.from(each)));
     const given = asBytes.flatMap((each) => each.slice(1));
     const request = {
-      server: this.#server.path ?? proxy.authorityOf(this.#server),
+      server: this.#target,
       peer: driver.peer(),
       db: this.#db,
       commands: asBytes.map((each) => each.map(textOf)),

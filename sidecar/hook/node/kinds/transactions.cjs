@@ -104,6 +104,7 @@ class Link {
       unfollowed.add(this.target);
       return yield pass(operation);
     }
+    if (run) run.calls += 1;
     const { isOpen } = this.driver;
     const { kind, tables, words } = statement;
     const isReleased = this.isFile && this.#noteSavepoint(statement, isOpen);

@@ -3,6 +3,7 @@
 'use strict';
 
 const net = require('node:net');
+const caches = require('../core/caches.cjs');
 const { beforeOutput, drawsOf } = require('../kinds/draws.cjs');
 const { requestOf } = require('../core/foreign.cjs');
 const { ownServers } = require('../kinds/origins.cjs');
@@ -61,6 +62,7 @@ function install() {
       });
     }
     if (!run || (isRequest && args[0].stream)) return runs.using(owner, deliver); // that event has fetched the ids
+    caches.onMessage(run);
     const waits = [presence.onMessage(run), ...(headers['dhp-rerun'] === '1' ? [run.fetchIds(), drawsOf(run)?.fetch()] : [])];
     const part = isRequest && args[0].method === 'POST' ? new runs.Part(run, { message: args[0] }) : run;
     if (!waits.some(Boolean)) return runs.using(part, deliver);

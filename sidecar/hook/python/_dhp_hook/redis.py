@@ -12,7 +12,7 @@ from typing import Any
 from . import loops, runs
 from .drawn import draws, fresh
 from .functions import PAUSE_S, Conversation
-from .uses import reports
+from .uses import own_writes, reports
 from .work import background
 
 STEP, OF_CONNECTION, UNRECORDED = "step", "of the connection", "unrecorded"
@@ -83,6 +83,15 @@ def text_of(data: bytes) -> Any:
 def bytes_of(text: Any) -> bytes:
     """Undoes ``text_of``."""
     return text.encode() if isinstance(text, str) else b64decode(text["bytes"])
+
+
+def note_loads(server: str, commands: list[list[bytes]]) -> None:
+    """Reports the keys that the calling code reads, if it is start-up code."""
+    if runs.has_served() or not own_writes.is_own_code():
+        return
+    for name, *arguments in commands:
+        for key in arguments if re.search(rb"(?i)GET|RANGE|MEMBERS|VALS", name) else ():
+            own_writes.report(server, key.decode(errors="replace"), "select", str)
 
 
 def _role(command: list[bytes]) -> str:

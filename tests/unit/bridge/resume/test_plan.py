@@ -393,3 +393,37 @@ def test_a_run_that_gets_only_the_last_answer_repeats_no_earlier_turn():
     journal.use("mail:25")
     journal.answer_question("yes")
     assert (repeats(journal), repeats(journal, from_turn=True)) == (["mail:25"], [])
+
+
+@pytest.mark.parametrize(
+    ("tools", "traces", "has_review"),
+    [
+        (["add", "mail"], ["connection"], True),
+        (["pick", "findCustomer"], ["connection"], True),
+        (["add_to_list", "mail"], ["connection"], True),
+        (["add", "mail"], ["connection", "books"], True),
+        (["mail", "mail"], ["connection"], False),
+        (["find_customer", "list_orders"], ["connection"], False),
+        (["edit", "read"], ["file"], False),
+        (["pay", "mail", "save"], ["connection", "effect", "file"], False),
+    ],
+)
+def test_a_skipped_round_with_a_tool_that_has_left_no_trace_needs_a_review_once(tools, traces, has_review):
+    journal = Journal()
+    leave = {
+        "connection": journal.use,
+        "effect": journal.step,
+        "file": lambda: journal.use("/data/ledger", "wrote"),
+        "books": lambda: write(journal, MESSAGES),
+    }
+    calls = journal.loop(called(*tools), None, work={0: lambda: [leave[trace]() for trace in traces]})
+    plan = journal.plan([MESSAGES])
+    assert (plan.review or {}).get("cause") == ("memory" if has_review else None)
+    journal.add(Kind.CALL, **plan.entry(2))
+    journal.add(Kind.RESOLVED)
+    assert journal.plan([MESSAGES]).skipped == calls[:1]
+
+
+def test_only_a_databases_client_may_keep_the_conversation():
+    clients = ["pymongo", "postgres", "mysql2", "@libsql/client", "pika", "aiosmtplib", "amqplib", "thrift", ""]
+    assert [name for name in clients if bookkeeping.is_database_client([name])] == clients[:4]

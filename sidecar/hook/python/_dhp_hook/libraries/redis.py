@@ -231,6 +231,7 @@ def patch(module: Any) -> None:
         is_whole = not _state_of(connection).is_in_multi and names.count(b"MULTI") == names.count(b"EXEC")
         if not (is_whole and role == redis.STEP and await client.record(connection, data, commands)):
             role = redis.role_of(commands) if role == redis.STEP else role  # it may have turned out to be progress
+            redis.note_loads(_state_of(connection).server, commands)
             with runs.inside_store() if role == redis.OF_CONNECTION else nullcontext():
                 await result(original(connection, [data], *args, **kwargs))
         _state_of(connection).note_sent(commands)

@@ -77,7 +77,7 @@ def current() -> Answers | None:
     return answers
 
 
-def report(action: str, target: str, facts: Sequence[str] = (), callers: Sequence[str] = ()) -> dict[str, Any]:
+def report(action: str, target: str, facts: Sequence[str] = (), called_by: Sequence[str] = ()) -> dict[str, Any]:
     """Reports a use unless the gate has answered its like. Returns the answer, which is empty without a sidecar.
 
     Raises:
@@ -88,11 +88,12 @@ def report(action: str, target: str, facts: Sequence[str] = (), callers: Sequenc
     run, facts = runs.current(), (*facts, *["store"] * runs.in_store.get())
     token = run.token if run else runs.foreign_token()
     function = _function_at_work() if action == "address" and not facts else ""
-    exact, general = ((action, each, facts, bool(token), function, *callers) for each in (target, ""))
+    exact, general = ((action, each, facts, bool(token), function, *called_by) for each in (target, ""))
     of_round = answers.of_round  # if a round begins meanwhile, the answer is not kept for it
     if (answer := of_round.get(exact, answers.known.get(exact, answers.known.get(general)))) is not None:
         return answer
-    more = {"facts": ",".join(facts), "callers": ",".join(callers), "function": function}
+    called_by = callers()[0] if action == "address" else called_by  # only now: every socket's write comes here
+    more = {"facts": ",".join(facts), "callers": ",".join(called_by), "function": function}
     if action in FILE_ACTIONS:
         more["real"] = system.realpath(target)[-_TARGET_MAX:]
     path = "unrecorded" if action == "address" else "local"
