@@ -101,10 +101,11 @@ class Served:
 
     def test_kills(self, task, *options):
         """Runs ``dhp-sidecar test --kill`` on one of its tasks, with its own command and variables."""
-        agent = self._command[self._command.index("--") :]
-        own = [*self._command[2:4], "--store", self._store, *map(str, options)]
+        run = self._command.index("run")
+        agent = self._command[self._command.index("--", run) :]
+        own = [*self._command[run + 1 : run + 3], "--store", self._store, *map(str, options)]
         return subprocess.run(
-            [self._command[0], "test", "--kill", *own, task, *agent], env=self._env, cwd=self._cwd,
+            [*self._command[:run], "test", "--kill", *own, task, *agent], env=self._env, cwd=self._cwd,
             stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
         )  # fmt: skip
 
