@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from bridge.a2a.turns.repeats import is_declared
 from bridge.calls.identity.keys import MASKS
-from bridge.resume.bookkeeping import covers_file, place_of
+from bridge.resume.bookkeeping import covers_file, place_of, private_directories
 from bridge.step_kinds import DATABASES
 
 BINARY: Final = "(binary)"
@@ -110,6 +110,8 @@ class Rules(NamedTuple):
             return "declared repeatable"
         if covers_file(self.books, place.path) or place_of(DATABASES + place.path, place.table) in self.books:
             return "the agent's bookkeeping, which a resume writes again"
+        if f"{place.path}/".startswith(private_directories(self.books, (), "")):
+            return "in a hidden directory with the agent's bookkeeping"
         if place.table and place.path in self.sessions:
             return "a framework's session store, which keeps traces of a rewind"
         if _CODING_AGENT.search(place.path):

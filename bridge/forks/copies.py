@@ -121,6 +121,11 @@ class Original:
         }
         return {call for call in sent if self.may_have_happened(self.recordings[call])}
 
+    def outliving_calls(self) -> list[int]:
+        """Returns the harmless calls of the last run that were still open when the task ended."""
+        ended = {body["call"] for body in self.calls.values() if body["phase"] in _OUTCOMES}
+        return [call for call in self.last_run() if call not in ended and not self.recordings[call].effect.guarded]
+
     @property
     def unsure_steps(self) -> list[str]:
         """The effects that the agent has reported through the durability extension, and that have no receipt."""

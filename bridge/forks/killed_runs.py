@@ -74,4 +74,6 @@ class KilledJournal:
         writes = {body["call"]: {*body["places"]} for _, body in later if body.get("call") and body.get("places")}
         books = [call for call, places in writes.items() if places.issubset(plan.places)]
         draws = [at for at, body in later if at > self._end and body.get("phase") != CallPhase.READS]
-        return plan._replace(dropped=[*plan.dropped, *books], withheld=[*plan.withheld, *draws * bool(books)])
+        commands = {body["call"] for _, _, body in self._copies if "sets_up" in body}  # a test runs none
+        dropped = [call for call in (*plan.dropped, *books) if call not in commands]
+        return plan._replace(dropped=dropped, withheld=[*plan.withheld, *draws * bool(books)])

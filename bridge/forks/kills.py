@@ -22,7 +22,9 @@ from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.ledger import CallPhase
 from bridge.calls.stored.requests import StoredRequest
 from bridge.forks.regression import Comparison, Expected, Match
-from bridge.resume.bookkeeping import covers_file
+from bridge.jsontext import object_at
+from bridge.resume.bookkeeping import covers_file, private_directories
+from bridge.resume.transcript import TOOL_MEMBERS
 from bridge.step_kinds import StepKind, database_of
 from bridge.steps import warm_up
 from bridge.steps.history import History
@@ -171,13 +173,16 @@ class Kill(Comparison):
         if (found := super().match(history, call, path, sent)) is None:
             return None
         number, now = found.recording.call, _Made(step, call, sent)
-        if number in self._all:
+        if history.resumes and number in self._all and "sets_up" in self._all[number].intent:
+            return found  # a real resume runs this command again, in a directory with a new name
+        is_waived = history.resumes and self._is_side_call(call)
+        if number in self._all and not is_waived:
             self._note_asked(found, now)
         if self.killed_run in (0, history.run):
             intent = self._all[number].intent if number in self._all else {}
             found = found._replace(adopted=intent if self.made.setdefault(number, now) is now else None)
             self.expected = expected if self.killed_run else self.expected  # it was sent just before the kill
-        elif number in self.made and not (self.cost.reviews or is_exact):
+        elif number in self.made and not (self.cost.reviews or is_exact or is_waived):
             self._note_miss(found, self.made[number], now)
         if number == self.victim and not self.killed_run:
             self.kill_run(history.run, found.name)
@@ -233,6 +238,8 @@ class Kill(Comparison):
         left = self._candidates(history, call)
         alike = [each for each in left if each.label == call.label]
         alike = alike or [each for each in left if varying_words(each, step)]
+        if is_side_call := self._is_side_call(call):
+            alike = [each for each in alike if "has_tools" not in self.expected[each.call].intent]
         skipped = (made.call.label for number, made in self.made.items() if number in history.dropped)
         if found is None and alike:
             number = alike[0].call
@@ -242,6 +249,8 @@ class Kill(Comparison):
             self._drift = drift.in_words(recorded.request, sent, call.api, paths)
             found.accept(step)
             found.header_keys = None
+        elif found is None and is_side_call:
+            self.difference = before  # as in a restored turn, the agent does without it
         elif found is None and step.effect.guarded and call.label in skipped:
             cause = f"a resume skips the round that made {call.label}, but the agent makes that call again"
             self.cost.repeated += 1
@@ -254,6 +263,11 @@ class Kill(Comparison):
             if warm_up.is_new_read(step, left) and warm_up.sees_effects(step, {each.target for each in unused}):
                 self.divergence = Fault(f"{call.label}: {warm_up.TOO_EARLY}", "make that read in every task")
         return found
+
+    def _is_side_call(self, call: Call) -> bool:
+        """Whether a call offers its model no tools, in a task that has a tool loop."""
+        is_plain = call.api in MODELS and not any(map(object_at(call.body).get, TOOL_MEMBERS))
+        return is_plain and any("has_tools" in step.intent for step in self._all.values())
 
     def _note_miss(self, found: Match, first: _Made, now: _Made) -> None:
         call, steady = now.call, _STEADY[self.language]
@@ -296,7 +310,11 @@ def repeated_by(plan: Mapping[str, Any] | None, uses: Iterable[tuple[str, str]])
         return [*uses]
     if "review" in plan:
         return [use for use in uses if use[1] in plan["review"]["places"]]
-    return [use for use in uses if "repeats" in plan and not covers_file(plan.get("places", ()), use[1])]
+    books = plan.get("places", ())
+    private = private_directories(books, (), "")
+    return [
+        use for use in uses if "repeats" in plan and not (covers_file(books, use[1]) or use[1].startswith(private))
+    ]
 
 
 def faults_of(uses: Iterable[tuple[str, str]], language: str = PYTHON) -> list[Fault]:

@@ -326,7 +326,9 @@ class TaskWork:
         }
         skipped = [span for span in rounds if span.call.call in dirty]
         dropped = {*dirty, *books, *self._inside(skipped, rounds), *self._not_its_own(strays, rounds)}
-        if not self.may_repeat and (review := self._review(task, rounds, uses)) is not None:
+        private = bookkeeping.private_directories(places, (), "")
+        doubted = [(at, use) for at, use in uses if not _overwrites_after_loop(at, use, rounds, private)]
+        if not self.may_repeat and (review := self._review(task, rounds, doubted)) is not None:
             return Plan(review=review)
         if not (self.may_repeat or self.is_allowed(MEMORY)) and (mixed := self._mixed_uses(skipped, uses, books)):
             return Plan(review=review_of(mixed, MEMORY))
@@ -541,6 +543,12 @@ def _is_beside(position: int, use: Use, rounds: Sequence[_Round]) -> bool:
     return bool(database_of(use[1])) and all(
         position < span.call.answered_at and not span.orders_work for span in around
     )
+
+
+def _overwrites_after_loop(position: int, use: Use, rounds: Sequence[_Round], private: tuple[str, ...]) -> bool:
+    """Whether code outside any tool has replaced a file in one of the application's private directories."""
+    is_private = use[0] == Verb.WROTE and use[1].startswith(private)
+    return is_private and not any(span.orders_work for span in _around(position, rounds))
 
 
 def _any_in(positions: Sequence[int], span: _Round) -> bool:

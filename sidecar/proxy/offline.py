@@ -161,7 +161,7 @@ class OfflineRecorder(Recorder):
                 loop.take_place()
             if history.resumes and history.find(step.identity) is None:
                 await loop.prepare(step.performer.request, None)  # a call without a place may need a review
-            comparison.is_spliced |= bool(loop.place)
+            comparison.is_spliced |= bool(loop.place or step.run.conversation.splices().get("lost"))
         found = comparison.match(history, step.call, step.request.path, sent)
         if isinstance(comparison, Kill) and comparison.divergence is not None:
             if await self._start_over(step.run, comparison):

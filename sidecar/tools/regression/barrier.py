@@ -43,19 +43,24 @@ class Overlay(NamedTuple):
     target: Path
     upper: Path
 
-    def create(self, written: Collection[Path] = ()) -> Overlay:
+    def create(self, written: Collection[Path] = (), hidden: Collection[Path] = ()) -> Overlay:
         """Makes its directories, also down to ``written``: an ordinary user's overlay cannot copy root's."""
-        below = {each for path in written for each in (path, *path.parents) if self.target in each.parents}
+        hidden = [path for path in hidden if self.target in path.parents and path.is_dir()]
+        below = {each for path in (*written, *hidden) for each in (path, *path.parents)}
+        below = {path for path in below if self.target in path.parents}
+        below -= {path for path in below if any(map(path.is_relative_to, hidden))}
         for real in sorted({self.target, *filter(os.path.isdir, below)}):
             (made := self.upper / real.relative_to(self.target)).mkdir(parents=True)
             made.chmod((found := real.stat()).st_mode | stat.S_IRWXU)
             with suppress(OSError):
                 os.chown(made, found.st_uid, found.st_gid)
+        for path in hidden:
+            os.mknod(self.upper / path.relative_to(self.target), stat.S_IFCHR)  # an overlay's mark of a removal
         self.upper.with_name("work").mkdir()
         return self
 
 
-def overlays_in(root: Path, written: Collection[Path]) -> list[Overlay]:
+def overlays_in(root: Path, written: Collection[Path], hidden: Collection[Path] = ()) -> list[Overlay]:
     """Creates overlays for the largest directories that contain no mount, since an overlay would hide that."""
     lines = Path("/proc/self/mounts").read_bytes().splitlines()
     points = (re.sub(rb"\\(\d{3})", lambda code: bytes([int(code[1], 8)]), each.split()[1]) for each in lines)
@@ -73,7 +78,8 @@ def overlays_in(root: Path, written: Collection[Path]) -> list[Overlay]:
 
     found = [*largest(Path("/")), *largest(Path("/dev/shm"))]  # noqa: S108
     targets = (each for each in found if each != root)
-    return [Overlay(each, root / f"overlay{at}" / "upper").create(written) for at, each in enumerate(targets)]
+    overlays = (Overlay(target, root / f"overlay{at}" / "upper") for at, target in enumerate(targets))
+    return [overlay.create(written, hidden) for overlay in overlays]
 
 
 def unix_sockets() -> list[Path]:

@@ -50,7 +50,7 @@ from sidecar.runtime.journals.notices import CREDENTIALS
 from sidecar.telemetry.logs import configure
 from sidecar.tools.regression import namespace
 from sidecar.tools.regression.cases import DECLARATIONS, FOR_TEST, Case, cases_of
-from sidecar.tools.regression.containment import Containment, temporary_directories
+from sidecar.tools.regression.containment import Containment, directories_of, temporary_directories
 from sidecar.tools.regression.refusals import Refusals
 from sidecar.tools.regression.sandbox import Sandbox, stand_in_keys
 from sidecar.util.command_line import (
@@ -67,6 +67,8 @@ DIFF_LINES_MAX, LOG_LINES, LINE_MAX = 200, 20, 1000
 OTHER_RESULT = "the result differs"
 _AT_REST = (*FINAL, State.SUSPENDED, State.REVIEW)
 TEXT_BYTES_MAX = 32 << 20
+_UNRETRIED = 400
+"""Answers a model call that its task did not wait for."""
 _SQLITE = b"SQLite format 3\0"
 _SIDE_FILES = ("-wal", "-shm", "-journal")
 
@@ -167,6 +169,7 @@ class Trial:
             if call in copy.kept and not (copy.kept[call].is_optional or copy.kept[call].parent)
         }
         statuses = {copy.positions[call]: each.get("status", 0) for call, each in outcomes.items()}
+        statuses |= {copy.positions[call]: _UNRETRIED for call in original.outliving_calls()}
         tolerance = Tolerance(sidecar.config.record.rules().masks)
         tolerance.renamed |= {**self.renamed, **{new: old for old, new in self._contexts.items()}}
         tolerance.stand_ins += case.handoff.dispatched.get(REDACTION, {}).get("own", ())
@@ -260,6 +263,7 @@ def carry_out(trial: Trial, base: Config, containment: Containment) -> list[str]
         sandbox = Sandbox(root, base.command, env, base.workspace.directory, place, may_mount=is_inside)
         if trial.IS_STRICT:
             containment.check_paths(trial.cases, sandbox.exposed)
+            sandbox.remove(directories_of(trial.cases))
         (root / "tmp").mkdir()
         sandbox.give(base.agent_user)
         files = containment.barrier(root, trial.cases) if trial.IS_STRICT else None

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bridge.a2a.turns.repeats import DRIVER, is_declared, unrecorded_uses
+from bridge.admission import Verb
 from bridge.advice import quoted
 from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.journal import Kind
@@ -144,7 +145,7 @@ class Containment:
         if not self.has_overlays:
             return Barrier([root, *real])
         written = [home(), *temporary_directories(), *files_of(cases)]
-        overlays = barrier.overlays_in(root, [Path(each).resolve() for each in written])
+        overlays = barrier.overlays_in(root, [Path(each).resolve() for each in written], directories_of(cases))
         # A real database whose journal is in an overlay could be corrupted, so a single file is always copied.
         return Barrier([*(each for each in real if not each.is_file()), root], overlays)
 
@@ -186,6 +187,16 @@ def files_of(cases: Sequence[Case]) -> list[str]:
     return sorted(
         {name for case in cases for verb, name in _uses(case) if verb != "used" and name.startswith("/")}
     )
+
+
+def directories_of(cases: Sequence[Case]) -> list[Path]:
+    """Returns the directories that some tasks have made for their bookkeeping. Their test must make them again."""
+    ledgers = [case.handoff.calls for case in cases if case.handoff.calls]
+    made = {Path(name).resolve() for calls in ledgers for verb, name in calls.outside if verb == Verb.CREATED}
+    places = [Path(place).resolve() for calls in ledgers for place in calls.books if place.startswith("/")]
+    return [
+        path for path in made if made.isdisjoint(path.parents) and any(path in place.parents for place in places)
+    ]
 
 
 def servers_of(cases: Sequence[Case]) -> list[str]:

@@ -239,6 +239,7 @@ class KillTrial(Trial):
         if self.point is None:
             made = (at for at, each in enumerate(self._steps) if each in comparison.made)
             self.points += (Point(len(self.asked) - 1, Moment.STEP, at) for at in made)
+        self.books.update(fork.calls.books if fork.calls else ())
         if resumed := fork.calls and fork.calls.resumed:
             self.cost.is_resumed, self.uses = True, repeated_by(resumed, self.uses)
             self.books.update(resumed.get("places", ()))

@@ -98,6 +98,13 @@ class Sandbox:
         found = (Path(each) for each in self.renamed.values())
         return [str(each) for each in found if each.exists() and not any(map(each.is_relative_to, hidden))]
 
+    def remove(self, directories: Iterable[Path]) -> None:
+        """Removes the copies of those directories that are below the working directory."""
+        for path in (path for path in directories if self.copies[self._copied] in path.parents):
+            copy = (self._copied / path.relative_to(self.copies[self._copied])).resolve()
+            if self._copied in copy.parents:  # a link may lead to the user's files
+                shutil.rmtree(copy, ignore_errors=True)
+
     def give(self, user: User) -> None:
         """Makes the agent's user the owner of the copies."""
         if user.is_other:

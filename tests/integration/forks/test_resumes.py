@@ -3,6 +3,7 @@
 import os
 import re
 import sys
+import threading
 
 import pytest
 
@@ -101,6 +102,35 @@ async def test_so_does_one_that_ends_each_turn_with_input_required(shop):
     await shop.answer(task, after=first)
     done = await run_test(shop, task, "--kill")
     assert done.status == 0, done.out
+
+
+@pytest.mark.parametrize("is_outside", [False, True], ids=["in the working directory", "elsewhere"])
+async def test_a_directory_that_the_task_has_made_is_made_again(shop, tmp_path_factory, is_outside):
+    (chats := (tmp_path_factory.mktemp("home") if is_outside else shop.stage.directory) / ".chats").mkdir()
+    shop.setenv("CHATS", str(chats))
+    await shop.begin("jsonl", "folder")
+    status, rows, out = await killed(shop, "do pay:5", "--kills", "1")
+    assert (status, rows) == (0, ["resume 0 0 0 same"]), out
+    assert sorted(path.name for path in chats.glob("*/*")) == ["c.jsonl", "settings"]
+
+
+@pytest.mark.parametrize("trait", ["title", "late title"], ids=["open at the end", "only in the test"])
+async def test_a_side_call_without_an_answer_does_not_hinder_the_test(shop, trait):
+    asked, ended = threading.Event(), threading.Event()
+
+    def hold_title(transcript):
+        if not transcript.tools:
+            asked.set()
+        if trait == "title":
+            (asked if transcript.tools else ended).wait(SLOW_S)
+
+    shop.on_call = hold_title
+    await shop.begin(trait)
+    try:
+        status, rows, out = await killed(shop, "do pay:5", "--kills", "1")
+    finally:
+        ended.set()
+    assert (status, rows) == (0, ["replay 0 0 0 same"]), out
 
 
 async def test_a_plain_test_still_compares_prompts(shop):

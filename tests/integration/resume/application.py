@@ -42,7 +42,7 @@ TOOLS = (
     "echo",
     "settle",
 )
-unsaved, brokers, queued = [], [], queue.Queue()
+unsaved, brokers, folders, queued = [], [], {}, queue.Queue()
 
 
 def note(what, **details):
@@ -58,7 +58,7 @@ def save(context, items, calls=()):
     histories[context] += items
     for item in items:
         if "jsonl" in TRAITS:
-            with (DATA / f"{context}.jsonl").open("a") as file:
+            with (folders.get(context, DATA) / f"{context}.jsonl").open("a") as file:
                 print(json.dumps(item), file=file)
         elif "sqlite" in TRAITS:
             row = str(uuid.uuid4()), context, json.dumps(item), json.dumps(calls)
@@ -223,6 +223,10 @@ def turn(context, message):  # noqa: C901
         sql("UPDATE credits SET n = n - 1")
     if "credits" in TRAITS and "no order" not in TRAITS:
         sql("INSERT INTO orders VALUES (?, ?)", str(uuid.uuid4()), text)
+    if "folder" in TRAITS:
+        folders[context] = Path(os.environ["CHATS"], job)
+        folders[context].mkdir()
+        (folders[context] / "settings").write_text(job)
     if "lock" in TRAITS:
         lock = (DATA / f"{context}.lock").open("w")
         fcntl.flock(lock, fcntl.LOCK_EX)

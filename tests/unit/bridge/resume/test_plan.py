@@ -427,3 +427,18 @@ def test_a_skipped_round_with_a_tool_that_has_left_no_trace_needs_a_review_once(
 def test_only_a_databases_client_may_keep_the_conversation():
     clients = ["pymongo", "postgres", "mysql2", "@libsql/client", "pika", "aiosmtplib", "amqplib", "thrift", ""]
     assert [name for name in clients if bookkeeping.is_database_client([name])] == clients[:4]
+
+
+@pytest.mark.parametrize(
+    ("last", "verb", "path", "has_review"),
+    [
+        (said("done"), "wrote", "/srv/.app/chat/trace.json", False),
+        (said("done"), "appended to", "/srv/.app/chat/ledger", True),
+        (said("done"), "wrote", "/srv/orders.json", True),
+        (called("mail"), "wrote", "/srv/.app/chat/trace.json", True),
+    ],
+)
+def test_code_after_a_loop_may_replace_a_private_file_again(last, verb, path, has_review):
+    journal = Journal()
+    journal.loop(called("add"), last, work={1: lambda: journal.use(path, verb)})
+    assert bool(journal.plan(["/srv/.app/chat/history"]).review) == has_review
