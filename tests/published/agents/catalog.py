@@ -11,10 +11,6 @@ from tests.frameworks.environments import node_modules, python_of
 from tests.published.pythons import PINS
 
 PROGRAMS = Path(__file__).parent / "programs"
-UNRECORDED = "its history file is not protected without `--workspace`; with that it passes"
-SESSION_FILES = (
-    "its one history for all conversations is rebuilt only if its session files are declared repeatable"
-)
 NO_TELEMETRY = {
     "AGNO_TELEMETRY": "false",
     "ANONYMIZED_TELEMETRY": "false",
@@ -34,8 +30,7 @@ class Agent(NamedTuple):
         package: the one whose version is reported.
         card: the path of its card, if that is not the usual one.
         python: the version that it needs, if the tests' own is too old.
-        faults: those that are known.
-        advised: the sidecar's options that ``test --kill`` advises, and that remove those faults.
+        resumes: it keeps its history in files, so it is protected only by a resume.
     """
 
     program: str
@@ -73,12 +68,7 @@ class Agent(NamedTuple):
 
 AGENTS = {
     "agno": Agent("agno_agent.py", "agno", card="/a2a/agents/clerk/.well-known/agent-card.json"),
-    "agent_framework": Agent(
-        "agent_framework_agent.py",
-        "agent-framework-core",
-        faults=(UNRECORDED,),
-        advised=("--workspace", "history"),
-    ),
+    "agent_framework": Agent("agent_framework_agent.py", "agent-framework-core", resumes=True),
     "beeai": Agent("beeai_agent.py", "beeai-framework"),
     "strands_js": Agent("strands_agent.mjs", "@strands-agents/sdk"),
     "voltagent": Agent("voltagent_agent.mjs", "@voltagent/core", card="/.well-known/clerk/agent-card.json"),
@@ -88,13 +78,7 @@ AGENTS = {
     "adk_js": Agent("adk_agent.mjs", "@google/adk"),
     "trpc": Agent("trpc_agent.py", "trpc-agent-py"),
     "hayhooks": Agent("hayhooks_agent.py", "hayhooks", card="/clerk/.well-known/agent-card.json"),
-    "fast_agent": Agent(
-        "fast_agent_agent.py",
-        "fast-agent-mcp",
-        python="3.13",
-        faults=(SESSION_FILES,),
-        advised=("--record-repeatable", "*/.fast-agent"),
-    ),
+    "fast_agent": Agent("fast_agent_agent.py", "fast-agent-mcp", python="3.13", resumes=True),
     "llama_index": Agent("llama_index_agent.py", "llama-index-core"),
     "autogen": Agent("autogen_agent.py", "autogen-agentchat"),
     "genkit": Agent("genkit_agent.mjs", "genkit"),
