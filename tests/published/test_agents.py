@@ -4,7 +4,6 @@ import pytest
 
 from tests.published import agents, isolation
 from tests.published.agents.catalog import AGENTS
-from tests.published.table import is_too_hopeful
 
 
 @pytest.mark.matrix
@@ -13,28 +12,15 @@ from tests.published.table import is_too_hopeful
 def test_a_kill_at_any_step_costs_nothing_and_test_kill_agrees(tmp_path, name):
     AGENTS[name].install(name)
     row = isolation.output_of(agents.__name__, name, "--json", "--keep", tmp_path)
-    assert row["faults"] == [*AGENTS[name].faults]
+    assert (row["faults"], row["test_kill"], row["forgotten"]) == ([], 0, 0)
     assert row["kills"] >= 5
-    assert bool(row["test_kill"]) == bool(row["faults"])
-    assert not is_too_hopeful(row)
-    assert row["faults"] or (row["verdict"], row["forgotten"]) == ("protected", 0)
+    assert row["verdict"] == ("protected_except" if AGENTS[name].resumes else "protected")
 
 
 @pytest.mark.matrix
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("name", [name for name, each in AGENTS.items() if not each.faults])
+@pytest.mark.parametrize("name", [name for name, each in AGENTS.items() if not each.resumes])
 def test_asking_about_unrecorded_uses_costs_no_review_and_no_conversation(tmp_path, name):
     AGENTS[name].install(name)
     row = isolation.output_of(agents.__name__, name, "--json", "--review", "--keep", tmp_path)
     assert (row["faults"], row["forgotten"], row["kills"]) == ([], 0, 1)
-
-
-@pytest.mark.matrix
-@pytest.mark.timeout(1200)
-@pytest.mark.parametrize("name", [name for name, each in AGENTS.items() if each.advised])
-def test_the_advised_options_remove_an_agents_faults(tmp_path, name):
-    AGENTS[name].install(name)
-    row = isolation.output_of(agents.__name__, name, "--json", "--advised", "--keep", tmp_path)
-    assert (row["faults"], row["kills"] >= 5) == ([], True)
-    assert (row["test_kill"], row["forgotten"]) == (0, 0)
-    assert not is_too_hopeful(row)

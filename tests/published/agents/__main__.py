@@ -22,9 +22,6 @@ def main():
     parser.add_argument("agent", choices=AGENTS)
     parser.add_argument("--keep", type=Path, metavar="DIR", help="work in this new directory, and keep it")
     parser.add_argument("--json", action="store_true", help="print only the result, and the rest as errors")
-    parser.add_argument(
-        "--advised", action="store_true", help="give the sidecar the options that its test advises"
-    )
     parser.add_argument("--review", action="store_true", help="give the sidecar --unrecorded review")
     parser.add_argument("--strace", action="store_true", help="check the journals of a clean run with strace")
     parser.add_argument("--test", type=int, default=20, metavar="N", help="test --kill at most N times")
@@ -34,12 +31,11 @@ def main():
     progress = sys.stderr if given.json else sys.stdout
     progress.reconfigure(line_buffering=True)
     with nullcontext(given.keep) if given.keep else tempfile.TemporaryDirectory() as parent:
-        options = AGENTS[given.agent].advised if given.advised else ()
         directory, say = Path(parent).resolve(), lambda text: progress.write(f"{text}\n")
         if given.strace:
             row = watch(given.agent, directory)
         else:
-            row = examine(given.agent, directory, say, options, asks_review=given.review, tested=given.test)
+            row = examine(given.agent, directory, say, asks_review=given.review, tested=given.test)
     sys.stdout.write(json.dumps(row) + "\n")
     return int(not given.json and bool(row["faults"]))
 

@@ -37,8 +37,7 @@ class Agent(NamedTuple):
     package: str
     card: str = ""
     python: str = ""
-    faults: tuple[str, ...] = ()
-    advised: tuple[str, ...] = ()
+    resumes: bool = False
 
     @property
     def language(self):

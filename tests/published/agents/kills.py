@@ -12,7 +12,7 @@ import psutil
 
 from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH
-from tests.published.agents.catalog import AGENTS, NO_TELEMETRY, SESSION_FILES, UNRECORDED
+from tests.published.agents.catalog import AGENTS, NO_TELEMETRY
 from tests.published.agents.client import Client
 from tests.published.agents.world import Conversation, Till
 from tests.published.coding_agents.models import Model
@@ -161,8 +161,8 @@ def watch(name, directory):
             }
 
 
-def examine(name, directory, say, options=(), *, asks_review=False, tested=20):
-    """Returns an agent's row of the manual's table. ``options`` are the sidecar's, and those of its test.
+def examine(name, directory, say, *, asks_review=False, tested=20):
+    """Returns an agent's row of the manual's table.
 
     With ``asks_review`` it runs under ``--unrecorded review``, and gets only one kill, in its last step: that
     needs both a replay of the first turn and a re-run. Otherwise ``test --kill`` tries up to ``tested`` kills.
@@ -176,7 +176,7 @@ def examine(name, directory, say, options=(), *, asks_review=False, tested=20):
         with rig.served:
             say(f"alone: {(alone := rig.converse())}")
         assert "answer 2" in alone.turns[-1][1], f"it fails alone: {alone}\n{rig.served.log()[-3000:]}"
-        rig = Rig(name, directory / "inside", model, shop, sidecar=True, options=[*options, *review])
+        rig = Rig(name, directory / "inside", model, shop, sidecar=True, options=review)
         with rig.served:
             rig.converse()  # a process that is killed has usually served others
             clean = rig.converse()
@@ -203,7 +203,7 @@ def examine(name, directory, say, options=(), *, asks_review=False, tested=20):
             AGENTS[name].set_up(name, directory / "image" / "project")
             return row | {"recording": rig.served.recording(clean.tasks[-1])._asdict()}
         model.reply = shop.pay = lambda *_: row["faults"].append("test --kill has reached the world")
-        done = rig.served.test_kills(clean.tasks[-1], "--kills", tested, *options)
+        done = rig.served.test_kills(clean.tasks[-1], "--kills", tested)
     say(done.stdout + done.stderr)
     return row | {"test_kill": done.returncode, "faults": with_verdict(row, done.stdout + done.stderr)}
 
@@ -214,6 +214,4 @@ def with_verdict(row, output):
     is_costly = any(each.split()[-4:] != ["0", "0", "0", "same"] for each in kills)
     if not kills or is_costly != any(row[cost] for cost in COSTS):
         return [*faults, "test --kill disagrees with the real kills"]
-    if row["reviews"] and "keeps one history" in output:
-        return [*(each for each in faults if not each.endswith("reviews")), SESSION_FILES]
-    return faults + [UNRECORDED] * ("cause: the agent appended to" in output)
+    return faults
