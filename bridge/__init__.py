@@ -3,7 +3,3 @@
 The rules are data in, data out. They do no I/O, read no clock, draw no random numbers and never await; the
 ``sidecar`` package supplies their inputs and carries out their effects.
 """
-
-from bridge import _moved
-
-_moved.install()

@@ -3,7 +3,6 @@
 This package does the I/O: sockets, disk and timers. The protocol's rules are pure functions in ``bridge``.
 """
 
-from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -14,7 +13,7 @@ def _check_bridge() -> None:
     """Names the cause if another ``bridge`` is found first, which would otherwise fail at some later import."""
     found = find_spec("bridge")
     places = [*(found.submodule_search_locations or ())] if found else []
-    if found and not any(any(Path(each).glob("_moved.py*")) for each in places):
+    if found and not any(any(Path(each).glob("step_kinds.py*")) for each in places):
         raise ImportError(
             f"dhp-sidecar's package bridge is hidden by another of that name, at {found.origin or places[0]}: "
             "rename that one, or install dhp-sidecar in an environment of its own",
@@ -23,4 +22,3 @@ def _check_bridge() -> None:
 
 
 _check_bridge()
-import_module("bridge")  # installs the former import paths of moved modules

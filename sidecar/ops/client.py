@@ -30,7 +30,6 @@ from sidecar.ops.orders import (
     PROOF,
     TASKS,
     parse_json_object,
-    proof,
     signature,
     ticket,
 )
@@ -132,10 +131,8 @@ def _signature_headers(
     config: Config, challenge: Mapping[str, str], method: str, path: str, body: bytes
 ) -> dict[str, str]:
     """Returns the headers that sign a request; none if there is no key."""
-    if not (key := _key(config, challenge)):
+    if not ((key := _key(config, challenge)) and (nonce := challenge.get(NONCE))):
         return {}
-    if not (nonce := challenge.get(NONCE)):  # the sidecar is of release 0.1
-        return {PROOF: proof(key.encode(), path, body)}
     return {NONCE: nonce, PROOF: signature(key, nonce, method, path, body)}
 
 

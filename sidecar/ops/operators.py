@@ -38,7 +38,6 @@ from sidecar.ops.orders import (
     PROOF,
     Answer,
     problem,
-    proof,
     signature,
     ticket,
 )
@@ -47,7 +46,6 @@ from sidecar.util.reloading import Reloading
 BODY_MAX = 16 << 10
 NONCE_S = 60
 LINK_S = 3600
-OLD_PROOFS_MAX = 10_000
 _READS = ("GET", "HEAD")
 
 Reads = Literal["anyone", "local", "operators"]
@@ -128,7 +126,6 @@ class Operators:
         self._tokens = Reloading([token_file], lambda: self._read(token_file), list[str]()) if token_file else None
         self.unmet: Callable[[], str] = str
         self._nonces = Nonces()
-        self._old_proofs: set[str] = set()
         self.local: LocalToken | None = None
         self._authenticates: Callable[[], bool] = bool
 
@@ -300,18 +297,11 @@ class Operators:
     def _is_signed(self, request: Request, body: bytes, keys: Sequence[str]) -> bool:
         presented, nonce = request.headers.get(PROOF, ""), request.headers.get(NONCE, "")
         path, query = request.scope["path"], request.scope["query_string"].decode("latin-1")
-        if nonce:
-            target = f"{path}?{query}" if query else path
-            return any(_equal(presented, signature(each, nonce, request.method, target, body)) for each in keys)
-        old = self._secrets if self._tokens is None else ()
-        return any(_equal(presented, proof(each.encode(), path, body)) for each in old)
+        target = f"{path}?{query}" if query else path
+        return any(_equal(presented, signature(key, nonce, request.method, target, body)) for key in keys)
 
     def _unless_replayed(self, request: Request) -> Answer | None:
-        presented, nonce = request.headers[PROOF], request.headers.get(NONCE)
-        if nonce:
-            fresh = self._nonces.accept(nonce)
-        elif fresh := presented not in self._old_proofs and len(self._old_proofs) < OLD_PROOFS_MAX:
-            self._old_proofs.add(presented)  # the commands of release 0.1 sign without a nonce
+        fresh = self._nonces.accept(request.headers.get(NONCE, ""))
         text = "the order's signature was used before, has expired, or was made for another process"
         return None if fresh else problem(HTTPStatus.FORBIDDEN, text, "replayed", changed=False)
 

@@ -78,11 +78,6 @@ def ticket(key: str, nonce: str) -> str:
     return f"{nonce}-{signature(key, nonce, 'LOGIN', CONSOLE, b'')}"
 
 
-def proof(secret: bytes, path: str, body: bytes) -> str:
-    """Returns the signature of release 0.1, which has no nonce."""
-    return hmac.digest(secret, b"dhp-sidecar POST " + path.encode() + b"\0" + body, sha256).hex()
-
-
 def problem(status: HTTPStatus, detail: str, code: str = "", **fields: Any) -> Answer:
     """Returns an RFC 9457 problem response."""
     body = {"type": "about:blank", "title": status.phrase, "status": status.value, "detail": detail, **fields}

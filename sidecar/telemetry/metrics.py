@@ -32,8 +32,6 @@ _BUCKETS_S = (
     0.06, 0.07, 0.08, 0.09, 0.1, 0.125, 0.15, 0.2, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60,
 )  # fmt: skip
 """The buckets are dense around commit latencies within and between regions, to keep those quantiles accurate."""
-_FORMER_GAUGES = ("store_commits", "store_rewinds")
-"""Counters that were first exported as gauges. Those names stay, for existing dashboards."""
 log = logging.getLogger(__name__)
 
 
@@ -211,12 +209,10 @@ class Metrics:
 
     def watch(self, name: str, text: str, value: Callable[[], float]) -> None:
         """Registers ``dhp_sidecar_<name>``, read at every scrape: a counter if it ends in _total, else a gauge."""
-        if not name.endswith("_total"):
+        if name.endswith("_total"):
+            self.registry.register(_Count(f"{PREFIX}{name}", text, value))
+        else:
             Gauge(f"{PREFIX}{name}", text, registry=self.registry).set_function(value)
-            return
-        self.registry.register(_Count(f"{PREFIX}{name}", text, value))
-        if (old := name.removesuffix("_total")) in _FORMER_GAUGES:
-            self.watch(old, f"deprecated: use {PREFIX}{name}", value)
 
     def page(self) -> bytes:
         """Returns all metrics in the text format that ``CONTENT_TYPE`` names."""

@@ -108,9 +108,6 @@ def utf8_text(text: str) -> str:
     return text
 
 
-said = utf8_text  # its name in earlier releases
-
-
 def place(text: str) -> str:
     """Validates a path argument. The path need not exist."""
     try:

@@ -8,7 +8,7 @@ from tests.architecture.candidate_table import member_comments
 
 def diagram() -> str:
     """A member's states as a Mermaid state diagram, each move with what is heard."""
-    lines = ["```mermaid", "stateDiagram-v2", f"    [*] --> {State.ALIVE}: {MemberEvent.SPOKE}"]
+    lines = ["```mermaid", "stateDiagram-v2", f"    [*] --> {State.ALIVE}: {MemberEvent.REFUTED}"]
     for state, row in MOVES.items():
         lines += [f"    {state} --> {after}: {news}" for news, after in row.items()]
     return "\n".join([*lines, "```"])

@@ -9,7 +9,7 @@ import pytest
 
 from tests.architecture.sources import Source, imported, sources
 
-BRIDGE = [each for each in sources("bridge") if each.name != "bridge/_moved.py"]  # import aliases, not rules
+BRIDGE = sources("bridge")
 PURE = frozenset(
     {
         "__future__", "abc", "base64", "bisect", "bridge", "collections", "copy", "dataclasses", "datetime",

@@ -7,8 +7,7 @@ import re
 
 import pytest
 
-from bridge._moved import MOVED
-from tests.architecture.sources import ALL, PRODUCT, ROOT, Source, imported, sources
+from tests.architecture.sources import ALL, PRODUCT, ROOT, Source, sources
 
 EVERYTHING = sources(*ALL)
 PRODUCT_ONLY = sources(*PRODUCT)
@@ -50,7 +49,3 @@ def test_no_background_task_can_fail_unnoticed() -> None:
         starters = re.findall(r"([\w.()]+)\.create_task\(", source.text)
         unsupervised += [f"{source.name}: {each}" for each in starters if not each.endswith(tuple(groups))]
     assert not unsupervised
-
-
-def test_the_project_imports_modules_by_their_current_paths() -> None:
-    assert not [f"{each.name}:{line}" for each in EVERYTHING for line, name in imported(each) if name in MOVED]

@@ -16,7 +16,7 @@ MESSAGES = 20
 async def commits(stage: Stage, sidecar: SidecarProcess) -> float:
     page = (await stage.web.get(f"{sidecar.control}/metrics")).text
     return next(
-        float(line.split()[1]) for line in page.splitlines() if line.startswith("dhp_sidecar_store_commits ")
+        float(line.split()[1]) for line in page.splitlines() if line.startswith("dhp_sidecar_store_commits_total ")
     )
 
 

@@ -165,7 +165,7 @@ def test_the_text_that_a_mutation_changes_stands_there_once(mutation: Mutation) 
 def test_a_seed_is_a_world_in_every_process() -> None:
     script = (
         "from tests.simulation.gossip.test_gossip import struck; w = struck(1, times=4); "
-        "print(w.kernel.now, w.kernel.steps, sorted(w.cost.items()), w.nodes[0].gossip.roster.all())"
+        "print(w.kernel.now, w.kernel.steps, sorted(w.cost.items()), w.nodes[0].gossip.members.all())"
     )
     seen = [
         subprocess.run(

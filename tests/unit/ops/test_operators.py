@@ -11,7 +11,7 @@ from sidecar.errors import ConfigError
 from sidecar.ops import operators as module
 from sidecar.ops.control import control_app
 from sidecar.ops.operators import Operators
-from sidecar.ops.orders import NONCE, PROOF, ClusterEndpointDeps, proof, signature
+from sidecar.ops.orders import NONCE, PROOF, ClusterEndpointDeps, signature
 from sidecar.telemetry.metrics import Metrics
 from tests.unit.ops.test_control import Health
 
@@ -112,12 +112,9 @@ async def test_a_signed_order_works_once_and_only_where_it_was_meant(tokens, key
 
 
 async def test_the_cluster_secret_is_no_credential_where_operators_have_tokens(tokens) -> None:
-    old = {PROOF: proof(SECRET.encode(), "/tasks", ORDER)}
     port = Port(tokens, SECRET)
-    for headers in (old, bearer(SECRET), await port.signed(SECRET)):
+    for headers in (bearer(SECRET), await port.signed(SECRET)):
         assert (await port.ask("/tasks", headers=headers)).status_code == 401
-    port = Port("", SECRET)
-    assert [(await port.ask("/tasks", headers=old)).status_code for _ in range(2)] == [200, 403]
 
 
 async def test_tokens_are_rotated_without_a_restart(tokens) -> None:

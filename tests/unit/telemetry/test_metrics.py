@@ -92,11 +92,11 @@ def test_names_are_declared_where_used_and_used_where_declared() -> None:
     assert {metric.name for metric in COUNTERS + TIMES} <= used, "a dashboard must not show what nobody counts"
 
 
-def test_a_watched_total_is_a_counter_and_a_former_gauge_keeps_its_name() -> None:
+def test_a_watched_total_is_a_counter() -> None:
     metrics = Metrics()
     metrics.watch("store_commits_total", "commits", lambda: 7)
     metrics.watch("other_total", "others", lambda: 2)
     lines = metrics.page().decode().splitlines()
     assert "# TYPE dhp_sidecar_store_commits_total counter" in lines
-    assert {"dhp_sidecar_store_commits_total 7.0", "dhp_sidecar_store_commits 7.0"} <= set(lines)
+    assert "dhp_sidecar_store_commits_total 7.0" in lines
     assert [each for each in lines if each.startswith("dhp_sidecar_other")] == ["dhp_sidecar_other_total 2.0"]
