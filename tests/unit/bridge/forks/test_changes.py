@@ -83,3 +83,10 @@ def test_the_bookkeeping_of_a_resume_does_not_count():
     killed = {place: Change("", Counter(["again"]), Counter()) for place in places}
     found = Rules(books={"sql:/app.db#jobs", "/history.jsonl"}).differences(killed, [{}])
     assert [bool(difference.excuse) for difference in found] == [True, False, True]
+
+
+@pytest.mark.parametrize(("directory", "is_excused"), [("/home/.app", True), ("/home/app", False)])
+def test_a_file_beside_the_bookkeeping_counts_unless_their_directory_is_hidden(directory, is_excused):
+    killed = {Place(f"{directory}/index"): Change("", Counter(["again"]), Counter())}
+    [difference] = Rules(books={f"{directory}/history.jsonl"}).differences(killed, [{}])
+    assert bool(difference.excuse) == is_excused

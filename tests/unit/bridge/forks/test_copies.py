@@ -326,3 +326,11 @@ def test_a_fork_of_a_resumed_task_gets_the_effects_of_skipped_rounds_but_no_answ
         [asked, paid],
         True,
     )
+
+
+def test_only_a_harmless_call_may_outlive_its_task():
+    task = Task()
+    task.made(call("/stock", "GET"))
+    read = task.begin(call("/title", "GET"))
+    task.begin(call("/pay"))
+    assert task.original.outliving_calls() == [read]

@@ -310,3 +310,21 @@ def test_after_a_splice_only_the_effects_are_compared_with_a_run_without_a_kill(
 )
 def test_a_resume_repeats_neither_bookkeeping_nor_the_work_of_skipped_rounds(plan, names):
     assert [name for _, name in repeated_by(plan, [("used", "db:1"), ("wrote", "/history")])] == names
+
+
+def resumed(history):
+    history.resumes = True
+
+
+def test_a_set_up_command_that_a_resume_runs_again_costs_nothing():
+    task = Task("/setup", "/pay")
+    task.entries[0][1]["sets_up"] = True
+    assert all(task.run(1, 1, "/setup", "/pay") + task.run(2, 2, "/setup", change=resumed))
+    assert task.kill.cost.faults == []
+
+
+def test_a_call_without_tools_does_not_take_the_answer_of_a_tool_loop():
+    task = Task("/chat/completions", "/pay")
+    task.entries[0][1]["has_tools"] = True
+    assert task.run(1, "a title", "/chat/completions") == [None]
+    assert not task.kill.difference
