@@ -131,6 +131,7 @@ _RECORD_USES: Final = (
     "Do that in a Python function that --record-function names or that has the decorator @recorded."
 )
 _REPEAT: Final = (Choice("resolve", "A repeat does no harm, or you have undone the changes", _RUN_AGAIN),)
+_RESUME: Final = "A new run starts, in which finished tools do not run again."
 RESTORE_WARNING: Final = "every task goes back to the backup and may repeat its later effects; newer ones are lost"
 _ABANDON: Final = (
     "That lists the entries, if they can be read. Check in the systems that the task uses which effects have "
@@ -510,8 +511,9 @@ CASES: Final[Mapping[str, Case]] = {
         MAY_RUN,
         "In the interrupted tool, or in plain code after a model call, the agent {use}, which is not recorded. "
         "That code runs again. Finished tools do not.",
-        _FIND_USES,
-        _REPEAT,
+        "Look there for what that code has changed, and undo what must not happen twice. Leave the changes of "
+        "finished tools as they are.",
+        (Choice("resolve", "A repeat does no harm, or you have undone the changes", _RESUME),),
         _RECORD_USES,
         subject="the task, which repeats its interrupted tool",
     ),
@@ -528,7 +530,7 @@ CASES: Final[Mapping[str, Case]] = {
         MAY_RUN,
         "In a finished tool the agent {use}, which this host lacks. A resume does not run that tool again.",
         "Copy those files to this host.",
-        (Choice("resolve", "The files are there, or the task does not need them", _RUN_AGAIN),),
+        (Choice("resolve", "The files are there, or the task does not need them", _RESUME),),
         "Keep the agent's files on a volume that every host has, or in --workspace.",
         subject="the task, whose files are missing",
     ),
@@ -537,7 +539,7 @@ CASES: Final[Mapping[str, Case]] = {
         "A resume must skip a finished round, because the agent {use} there. That round may also have left "
         "something in the agent's memory, such as a cart's item, which is now lost.",
         "Compare the tools' results in dhp-sidecar calls with what the task has yet to do.",
-        (Choice("resolve", "The task needs nothing from that memory", _RUN_AGAIN),),
+        (Choice("resolve", "The task needs nothing from that memory", _RESUME),),
         _RECORD_USES,
         subject="the task, whose agent has lost memory",
     ),

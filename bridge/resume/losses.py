@@ -12,9 +12,12 @@ from bridge.resume.bookkeeping import covers_file
 
 UNPROVED: Final = "nothing proves that they were this caller's"
 _WORD: Final = re.compile(r"[A-Z]?[a-z]+")
-_CHANGES: Final = frozenset(
-    ("add", "append", "change", "choose", "clear", "put", "remember", "remove", "select", "set", "store", "update")
+_CHANGES: Final = re.compile(
+    "add|append|buy|change|choose|clear|create|delete|drop|enable|increment|insert|keep|pick|push|put|register"
+    "|remember|remove|reserve|save|select|set|store|switch|take|update|write"
 )
+_STATE: Final = re.compile("(?:basket|book|cart|item|memory|note|order|record|todo)s?")
+"""These may name what a tool reads, too."""
 _READS: Final = frozenset(
     ("check", "fetch", "find", "get", "glob", "grep", "list", "lookup", "query", "read", "search", "show", "view")
 )
@@ -22,12 +25,18 @@ _READS: Final = frozenset(
 
 def only_reads(tool: str) -> bool:
     """Returns whether a tool is named for a read."""
-    return not changes_memory([tool]) and any(word.lower() in _READS for word in _WORD.findall(tool))
+    words = _words(tool)
+    return not _READS.isdisjoint(words) and not any(map(_CHANGES.fullmatch, words))
 
 
 def changes_memory(tools: Iterable[str]) -> bool:
     """Returns whether one of some tools, which have changed nothing outside the agent, is named for a change."""
-    return any(word.lower() in _CHANGES for tool in tools for word in _WORD.findall(tool))
+    words = (word for tool in tools if not only_reads(tool) for word in _words(tool))
+    return any(_CHANGES.fullmatch(word) or _STATE.fullmatch(word) for word in words)
+
+
+def _words(tool: str) -> list[str]:
+    return [word.lower() for word in _WORD.findall(tool)]
 
 
 def is_preventable(use: Use, answer: Admitted | Exempt) -> bool:

@@ -5,7 +5,7 @@ no UTF-8. An error in a reply is ``{error}``, with the server's line. Other type
 
 An outcome has the ``replies``, or ``failed`` if the connection broke, with ``refused`` if nothing was done.
 That of a write also has its ``db``, the ``server``'s run id, and the ``keys`` as the write has left them. So a
-re-run can tell whether Redis has moved; see ``WrittenKeys``. It has ``job`` if it adds a job for a worker, and
+re-run can tell whether a key has changed; see ``WrittenKeys``. It has ``job`` if it adds a job for a worker, and
 ``queue`` if the agent's own process takes its jobs from one of those keys.
 """
 

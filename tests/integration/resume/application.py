@@ -41,6 +41,7 @@ TOOLS = (
     "list",
     "echo",
     "settle",
+    "send",
 )
 unsaved, brokers, folders, queued = [], [], {}, queue.Queue()
 
@@ -108,6 +109,8 @@ def load():
     for order, item in sql("SELECT id, item FROM orders WHERE item != 'paid'") if "settles" in TRAITS else ():
         post(SETTINGS["shop"], {"what": item, "order": order})
         sql("UPDATE orders SET item = 'paid' WHERE id = ?", order)
+    for kind in (trait.removeprefix("own server: ") for trait in TRAITS if trait.startswith("own server: ")):
+        start_server(kind)
     if "registers" in TRAITS:
         post(SETTINGS["shop"] + "/agents", {"what": "registered"})
     if "fails jobs" in TRAITS:
@@ -116,6 +119,14 @@ def load():
         sql("SELECT id, context FROM jobs WHERE status = 'running'") if "continues" in TRAITS else ()
     ):
         threading.Thread(target=continue_job, args=[job, context]).start()
+
+
+def start_server(kind):
+    """With ``-S``, it runs without the hook, as a native server does."""
+    target = SETTINGS["shop"] if kind == "payment" else DATA / "ledger"
+    command = [sys.executable, *["-S"] * ("native" in TRAITS), Path(__file__).with_name("own_server.py")]
+    server = subprocess.Popen([*command, kind, target], stdout=subprocess.PIPE)
+    SETTINGS["own"] = int(server.stdout.readline())
 
 
 def continue_job(job, context):
@@ -145,6 +156,8 @@ def use(context, tool, what):  # noqa: C901
         with socket.create_connection(("127.0.0.1", SETTINGS["mail"])) as server:
             server.sendall(f"{what} {uuid.uuid4()}\n".encode())
             server.recv(2)
+    elif tool == "send":
+        post(f"http://127.0.0.1:{SETTINGS['own']}/orders", {"what": what})
     elif tool == "publish":  # its connection stays open, as a message broker's does
         brokers.append(socket.create_connection(("127.0.0.1", SETTINGS["mail"])))
         brokers[-1].sendall(f"{what}\n".encode())

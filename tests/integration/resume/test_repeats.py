@@ -133,3 +133,13 @@ async def test_another_effect_of_start_up_code_needs_no_review(shop):
     shop.kills = [2]
     assert await shop.say("do insert:tea pay:5") == "Turn 1 is done: insert tea, pay 5"
     assert shop.payments == ["registered", "registered", "5"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "traits"), [("file", ["native"]), ("open file", ["native"]), ("file", []), ("payment", [])], ids=str
+)
+async def test_a_finished_tool_that_wrote_through_the_agents_own_server_is_not_run_again(shop, kind, traits):
+    await shop.begin(*traits, f"own server: {kind}")
+    shop.kills = [2]
+    task = await shop.answer(await shop.open("do send:tea add:cup"))
+    assert (said(task), lines(shop) + shop.payments) == ("Turn 1 is done: send tea, add cup", ["tea"])

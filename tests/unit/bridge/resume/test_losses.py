@@ -22,7 +22,11 @@ def resolved(step, phase):
 
 
 @pytest.mark.parametrize(
-    ("tool", "expected"), [("add_to_cart", True), ("cartRemove", True), ("get_address", False), ("read", False)]
+    ("tool", "expected"),
+    [
+        *((tool, True) for tool in ("add_to_cart", "cartRemove", "order_tea", "cart", "find_and_save")),
+        *((tool, False) for tool in ("get_address", "read", "list_orders", "cart_get", "calculator")),
+    ],
 )
 def test_a_tool_without_a_trace_has_changed_memory_if_its_name_says_so(tool, expected):
     assert losses.changes_memory([tool]) == expected
