@@ -198,7 +198,7 @@ def is_declared(name: str, repeatable: Sequence[str]) -> bool:
     return any(fnmatchcase(each, glob) for glob in globs for each in names if each)
 
 
-def settings_directory(path: str, home: str) -> str:
+def _settings_directory(path: str, home: str) -> str:
     """Returns the hidden directory in a home that holds a file, or "". Programs keep their own state there."""
     start = f"{home.rstrip('/')}/"
     top, *rest = path.removeprefix(start).split("/")
@@ -255,7 +255,7 @@ def _is_librarys_cache(use: Use, policy: Policy) -> object:
 
 def _writes_hidden_in_home(use: Use, policy: Policy) -> bool:
     """Whether a use writes in a hidden directory of the home, other than one that the agent works in."""
-    hidden = settings_directory(use.target, policy.home)
+    hidden = _settings_directory(use.target, policy.home)
     return use.verb == Verb.WROTE and bool(hidden) and not f"{policy.directory}/".startswith(f"{hidden}/")
 
 
@@ -314,6 +314,7 @@ DECLARED: Final = Exempt(
 REPLAYED_AGENT: Final = Exempt(
     "replayed-agent", _ASSUMED, _has(Fact.PUBLISHED, Fact.NEW_SESSION), keeps_state=True
 )
+UNOBSERVED_COMMAND: Final = Exempt("unobserved-command", _PROVED, _has(Fact.UNOBSERVED), _UNOBSERVED)
 RULES: Final = (
     Exempt("device", _PROVED, lambda use, _: re.fullmatch(DEVICES, use.target)),
     Exempt("bytecode", _PROVED, lambda use, _: _is_called_by(use, *_IMPORTS), ignores_target=True),
@@ -327,7 +328,7 @@ RULES: Final = (
     Exempt("left-open", _PROVED, _has(Fact.LEFT_OPEN), FORGETS, keeps_state=True),
     Exempt("lost-run", _PROVED, _has(Fact.NO_EFFECT), _SENT_AGAIN),
     Exempt("background-process", _PROVED, _has(Fact.LEFT_RUNNING), _NEEDS_REVIEW),
-    Exempt("unobserved-command", _PROVED, _has(Fact.UNOBSERVED), _UNOBSERVED),
+    UNOBSERVED_COMMAND,
     Exempt("whole-child", _PROVED, _has(Fact.OWN_EFFECT), _ONLY_WHOLE),
     Exempt("protocol", _ASSUMED, _has(Fact.PROTOCOL)),
     Exempt("declared-command", Basis.DECLARED, _has(Fact.REPEATABLE)),

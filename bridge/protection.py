@@ -11,8 +11,17 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from bridge.a2a.turns.repeats import DRIVER, unrecorded_uses, unreplayable_uses
-from bridge.admission import FILE_VERBS, FORGETS, Admitted, Basis, Exempt, Verb, as_journalled, is_declared
-from bridge.admission import settings_directory as settings_directory  # noqa: PLC0414 - released here
+from bridge.admission import (
+    FILE_VERBS,
+    FORGETS,
+    UNOBSERVED_COMMAND,
+    Admitted,
+    Basis,
+    Exempt,
+    Verb,
+    as_journalled,
+    is_declared,
+)
 from bridge.advice import described, repeatable_option
 from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.calls.stored.ledger import CallLedger
@@ -142,7 +151,8 @@ def writes_files_again(handoff: Handoff) -> bool:
 def may_meet_changed_files(handoff: Handoff) -> bool:
     """Returns whether a re-run may redo an edit unasked. No review guards those of a program that is no step."""
     calls, coverage = handoff.calls or CallLedger(), handoff.coverage
-    verbs = {*(verb for verb, _ in calls.outside), *(verb for _, verb, _ in coverage.exemptions)}
+    verbs = {verb for verb, _ in calls.outside}
+    verbs |= {verb for rule, verb, _ in coverage.exemptions if rule != UNOBSERVED_COMMAND.name}
     return calls.may_have_changed_files and (Verb.STARTED in verbs or not coverage.is_guarded)
 
 

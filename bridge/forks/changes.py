@@ -11,7 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from bridge.a2a.turns.repeats import is_declared
+from bridge.admission import is_declared
 from bridge.calls.identity.keys import MASKS
 from bridge.resume.bookkeeping import covers_file, place_of, private_directories
 from bridge.step_kinds import DATABASES

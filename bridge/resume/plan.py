@@ -51,7 +51,7 @@ class Plan(NamedTuple):
         waived: the side calls, which the agent need not make again.
         withheld: the positions of the entries whose ids, drawn values and rows are not given again.
         omitted: those of them whose draws the run does not make.
-        renumbered: the new keys of the other draws; see ``bridge.resume.draws``.
+        renumbered: the new keys of the other draws; see ``bridge.resume.draws``. The key "" withholds one.
         places: the bookkeeping.
         files: the files that the skipped rounds have left, and which the agent's host must have.
         repeats: something unrecorded that is no bookkeeping happens again, such as a write before the first call.
@@ -167,7 +167,7 @@ class TaskWork:
     _used: set[Use] = field(default_factory=set)
     _steps: dict[int, _Step] = field(default_factory=dict)
     _asked: list[tuple[int, int]] = field(default_factory=list)  # each step of a run, by position
-    _draws: dict[int, Collection[str]] = field(default_factory=dict)  # the keys in each entry
+    _draws: dict[int, Json] = field(default_factory=dict)  # the values in each entry, by key
     _reads: list[int] = field(default_factory=list)
     _blamed: set[int] = field(default_factory=set)
     _own_writes: dict[int, set[str]] = field(default_factory=dict)  # by the number of the ``_events`` before them
@@ -213,7 +213,7 @@ class TaskWork:
             self._steps[call] = _Step(body["target"], body.get("kind", ""), is_effect, **members)
             self._steps[call].is_settled = phase == CallPhase.HELD
             self._steps[call].can_be_looked_up = body.get("effect") == "idempotent"
-            self._draws[call] = {*self._draws.get(call, ()), *body.get("ids", ())}
+            self._draws[call] = self._draws.get(call, {}) | body.get("ids", {})
         if (step := self._steps.get(call)) is None:
             return
         if phase in (CallPhase.INTENT, CallPhase.REPLAYED):
@@ -228,7 +228,7 @@ class TaskWork:
     def _apply_other(self, position: int, body: Mapping[str, Any]) -> None:
         phase = body["phase"]
         if phase == CallPhase.VALUES:
-            self._draws[position] = {*body.get("clocks", ()), *body.get("drawn", ())}
+            self._draws[position] = body.get("clocks", {}) | body.get("drawn", {})
         elif phase == CallPhase.READS:
             self._reads.append(position)
         elif phase == CallPhase.BOOKS:
@@ -244,7 +244,7 @@ class TaskWork:
             self.from_answer |= "from_answer" in body
             names, omitted = body.get("renumbered", {}), {*body.get("omitted", ())}
             draws = (pair for pair in self._draws.items() if pair[0] not in omitted)
-            self._draws = {at: [names.get(key, key) for key in keys] for at, keys in draws}
+            self._draws = {at: {names.get(key, key): values[key] for key in values} for at, values in draws}
             self.places.update(body.get("places", ()))
             self._blamed.update(body.get("blamed", ()), body.get("skipped", ()))
 
@@ -343,6 +343,7 @@ class TaskWork:
         withheld |= omitted
         kept = (key for at, keys in self._draws.items() if at not in omitted for key in keys)
         names = renumbered(kept, (key for at in omitted for key in self._draws.get(at, ())))
+        names |= dict.fromkeys(self._keys_of_stored_ids(books, dropped, withheld), "")
         return Plan(
             sorted(dirty), sorted(dropped - {*sides}), sides, sorted(withheld), sorted(omitted), names,
             sorted(places), files, repeats=repeats, renames=bool(self.turned_away), from_answer=self.from_answer,
@@ -503,6 +504,16 @@ class TaskWork:
                 is_new = segment in live or position in dropped
             withheld.update([position] if is_new else ())
         return withheld, {*filter(is_skipped, (*self._draws, *self._reads))}
+
+    def _keys_of_stored_ids(
+        self, books: Collection[int], dropped: Collection[int], withheld: Collection[int]
+    ) -> list[str]:
+        """Returns the keys of the ids that the bookkeeping has and no replayed effect needs, wherever drawn."""
+        effects = [call for call, step in self._steps.items() if step.is_effect and call not in dropped]
+        stored = {id_ for call in books for id_ in self._draws.get(call, {}).values()}
+        stored -= {id_ for call in effects for id_ in self._draws.get(call, {}).values()}
+        given = (values for at, values in self._draws.items() if at not in withheld)
+        return [key for values in given for key, value in values.items() if key and str(value) in stored]
 
     def _files(
         self, skipped: Sequence[_Round], uses: Sequence[tuple[int, Use]], dropped: Collection[int]

@@ -12,8 +12,6 @@ import orjson
 
 from bridge.journal import NO_FENCE, Entry, Kind
 from sidecar.records import ScannedTask, TaskScan
-from sidecar.store.metering import METERED_HEAD as METERED_HEAD  # noqa: PLC0414 - released here
-from sidecar.store.metering import METERED_TAIL as METERED_TAIL  # noqa: PLC0414 - released here
 from sidecar.store.metering import usage_members
 from sidecar.store.sealing import opened
 

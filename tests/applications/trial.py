@@ -86,7 +86,8 @@ def run(application, way, point, directory):
     with (directory / "model.jsonl").open("w") as log:
         for exchange in world.provider.log:
             answer = exchange.refusal.message if exchange.refusal else exchange.response
-            log.write(json.dumps({"path": exchange.path, "request": exchange.body, "response": answer}) + "\n")
+            request = exchange.body if exchange.transcript else exchange.raw.decode(errors="replace")
+            log.write(json.dumps({"path": exchange.path, "request": request, "response": answer}) + "\n")
     return outcome
 
 

@@ -14,8 +14,7 @@ from typing import Final
 
 from bridge.a2a.protocol.dialect import INPUT_REQUIRED, state_of
 from bridge.a2a.task.journal_fold import message_of
-from bridge.admission import REPLAYED_AGENT, Exempt, Verb, as_journalled
-from bridge.admission import is_declared as is_declared  # noqa: PLC0414 - released here
+from bridge.admission import REPLAYED_AGENT, Exempt, Verb, as_journalled, is_declared
 from bridge.advice import repeatable_option
 from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.calls.stored.ledger import OPEN_QUESTION, STORED_SESSION, STORES_FORMAT, CallLedger, CallPhase

@@ -308,7 +308,7 @@ class Gate:
         with suppress(CallRefused):
             await self._steps.journal(run).note_local_change({action: name[-200:]})
 
-    def suggest_workspace(self, run: Run, because: str) -> None:
+    def _suggest_workspace(self, run: Run, because: str) -> None:
         """Logs once that a workspace would restore the files that tasks change."""
         if not (self._has_suggested_workspace or self._config.saves_files or run.journal is None):
             self._has_suggested_workspace = True
@@ -370,7 +370,7 @@ class Gate:
         ledger = self._steps.journal(run).ledger
         # A resume leaves the files of a tool loop as they are, and the agent's own store must not be set back.
         if ledger is not None and ledger.may_have_changed_files and not (ledger.has_loop or ledger.books):
-            self.suggest_workspace(run, "writes files" if ledger.has_written else "starts programs")
+            self._suggest_workspace(run, "writes files" if ledger.has_written else "starts programs")
 
     async def _note_own_tools(self, run: Run) -> None:
         """Notes what a coding agent's own tools would do again in a replay, where no snapshot undoes it."""

@@ -492,8 +492,6 @@ class CommandSession(LocalPerformer):
         self._note_result(result)
         await self._note_costs(result)
         self._has_left_nothing = result.has_left_nothing
-        if self._journal is not None and not self._has_left_nothing:
-            self._recorder.gate.suggest_workspace(self._journal.run, "runs commands that may change files")
         await memory.reserve(memory.ANSWER_COPIES * len(self._output))
         body, self._output = result.body(bytes(self._output) + content), bytearray()
         if self._journal is not None:

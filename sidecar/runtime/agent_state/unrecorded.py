@@ -14,7 +14,7 @@ from functools import cached_property
 from glob import glob
 from typing import NamedTuple
 
-from bridge.a2a.turns.repeats import is_declared
+from bridge.admission import is_declared
 from bridge.calls.identity.keys import Call, is_listed
 from bridge.lifecycle import answered
 from bridge.lifecycle.states import State

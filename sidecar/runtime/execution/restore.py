@@ -32,6 +32,7 @@ from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.states import State
 from bridge.protection import LATE_TASK_KEY
 from bridge.resume import losses
+from bridge.resume.bookkeeping import covers_file
 from bridge.review import DONE
 from bridge.run.state import Request
 from bridge.step_kinds import database_of
@@ -521,9 +522,7 @@ class ConversationRestorer:
             return "the earlier turns have no recorded calls"
         obstacle = repeats.replay_obstacle(tasks, self._repeatable, int(late_ms or 0), needs_hook=self._needs_hook)
         for task in tasks if obstacle.endswith(repeats.UNRECORDED) else ():
-            self._explain(
-                task.task_id, repeats.unrecorded_uses(task.calls, self._repeatable, is_hooked=task.is_hooked)
-            )
+            self._explain(task)
         if not (obstacle or self._journal.handoff.has_own_context):
             later = [calls, *(each.calls for each in conversation.later)]
             obstacle = repeats.secret_obstacle(tasks, later, self._repeatable)
@@ -534,11 +533,15 @@ class ConversationRestorer:
         loaded = self._agent.process.loaded
         return repeats.memory_obstacle(conversation.tasks) or repeats.load_obstacle(tasks, loaded)
 
-    def _explain(self, task: str, uses: repeats.Uses) -> None:
-        """Logs what keeps a task from being replayed. The notice cannot name it, because clients read that."""
-        if uses:
+    def _explain(self, task: TaskRecord) -> None:
+        """Logs what keeps a task from being replayed. The notice cannot name it, because clients read that.
+
+        An agent that stores its own history gets no advice: a replay would write that history twice.
+        """
+        uses = repeats.unrecorded_uses(task.calls, self._repeatable, is_hooked=task.is_hooked)
+        if uses and not any(covers_file(task.calls.books, name) for _, name in uses):
             text = visible(repeats.in_words(uses), _EXPLAINED_MAX)
-            log.warning("task %s cannot be replayed: %s", task, text, extra=self._journal.log_extra())
+            log.warning("task %s cannot be replayed: %s", task.task_id, text, extra=self._journal.log_extra())
 
     async def _rehearse_or_retry(
         self, tasks: Sequence[TaskRecord], lacking: Sequence[TaskRecord], ids: IdMap, rehearsal: Rehearsal

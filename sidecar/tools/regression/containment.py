@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from bridge.a2a.turns.repeats import DRIVER, is_declared, unrecorded_uses
-from bridge.admission import Verb
+from bridge.a2a.turns.repeats import DRIVER, unrecorded_uses
+from bridge.admission import Verb, is_declared
 from bridge.advice import quoted
 from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.journal import Kind

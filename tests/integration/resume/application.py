@@ -226,6 +226,8 @@ def turn(context, message):  # noqa: C901
         message["parts"][0]["text"],
         message["messageId"] if "job by message" in TRAITS else str(uuid.uuid4()),
     )
+    if "order first" in TRAITS:
+        sql("INSERT INTO orders VALUES (?, 'tea')", str(uuid.uuid4()))
     if "jobs" in TRAITS:
         if sql("SELECT status FROM jobs WHERE id = ?", job):
             return "This message is a duplicate."

@@ -36,7 +36,7 @@ async def test_an_interrupted_result_from_start_up_code_never_reaches_the_model(
     assert (shop.payments, len(shop.calls)) == (["5!", "tea", "6"], 7)
 
 
-@pytest.mark.parametrize("traits", [(), ("job by message",)], ids=str)
+@pytest.mark.parametrize("traits", [(), ("job by message",), ("order first",)], ids=str)
 async def test_a_job_that_start_up_code_has_failed_gets_a_new_row(shop, traits):
     await shop.begin("jobs", "fails jobs", "credits", *traits)
     shop.kills = [2]
@@ -177,3 +177,11 @@ async def test_a_renewed_token_gets_no_transcript_and_acts_only_on_a_kept_histor
     else:
         assert ((await shop.in_review(task))["reason"], shop.payments) == ("stored_session", [])
         assert b"mail:ann" not in shop.calls[-1].raw
+
+
+async def test_an_agents_own_history_causes_no_advice_to_restore_or_repeat_it(shop):
+    await shop.begin("jsonl")
+    await shop.say("do echo:one")
+    task = await shop.answer(await shop.kill_in_tool("do echo:two pay:5!"))
+    assert "--workspace" not in str(task.get("metadata"))
+    assert not shop.sidecar.logged("--workspace") + shop.sidecar.logged("--record-repeatable")

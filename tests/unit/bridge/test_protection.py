@@ -353,7 +353,13 @@ def test_by_default_a_use_outside_a_tool_leads_to_a_review(entries, recovery):
 
 
 @pytest.mark.parametrize(
-    ("entries", "warns"), [([KNOWN], True), ([GUARDED], False), ([GUARDED, outside("started", "claude")], True)]
+    ("entries", "warns"),
+    [
+        ([KNOWN], True),
+        ([GUARDED], False),
+        ([GUARDED, outside("started", "claude")], True),
+        ([GUARDED, call("exempt", uses=[["unobserved-command", "started", "commands"]])], False),
+    ],
 )
 def test_changed_files_need_a_warning_only_if_no_review_guards_them(entries, warns):
     assert may_meet_changed_files(fold(*entries, call("local", change="wrote /srv/a"))) == warns

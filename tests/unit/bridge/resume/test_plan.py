@@ -167,12 +167,12 @@ def test_only_a_replayed_step_gets_its_draws_beside_a_live_store():
     journal, at = Journal(), {}
 
     def draw(name, key):
-        at[name] = journal.note("values", drawn={key: "x"})
+        at[name] = journal.note("values", drawn={key: key})
 
     draw("for bookkeeping", "a-0")
-    at["bookkeeping"] = write(journal, MESSAGES, ids={"a-0": "x"})
+    at["bookkeeping"] = write(journal, MESSAGES, ids={"a-0": "a-0"})
     draw("for an order", "b-0")
-    write(journal, ORDERS, ids={"b-0": "x"})
+    write(journal, ORDERS, ids={"b-0": "b-0"})
     work = {
         0: lambda: draw("in memory", "c-0"),
         1: lambda: (draw("skipped", "d-0"), journal.use(), at.update(read=journal.note("reads"))),
@@ -189,6 +189,16 @@ def test_only_a_replayed_step_gets_its_draws_beside_a_live_store():
     assert (plan.renumbered, calls[0] in plan.withheld) == ({"d-1 e-0": "d-0 e-0"}, True)
     journal.add(Kind.CALL, **plan.entry(2))
     assert journal.plan([MESSAGES]).renumbered == {}
+
+
+def test_an_id_of_the_bookkeeping_is_new_although_it_was_drawn_before_a_replayed_effect():
+    journal = Journal()
+    drawn = journal.note("values", drawn={"job-0": "j", "order-0": "o"})
+    write(journal, ORDERS, ids={"b-0": "o"})
+    write(journal, MESSAGES, ids={"a-0": "j", "b-0": "o"})
+    journal.loop(called("add"), called("mail"), work={0: journal.use})
+    plan = journal.plan([MESSAGES])
+    assert (drawn in plan.withheld, plan.renumbered) == (False, {"job-0": ""})
 
 
 @pytest.mark.parametrize("has_use", [True, False])
