@@ -6,8 +6,8 @@ orphan's response. Otherwise the two stay apart, and one of them needs a review 
 or the new task if the orphan has had an effect since its sender was lost.
 
 The member ``sender`` of a ``dispatched`` entry has the ``session`` at which the sender waits, whether its call
-``blocks``, the ``key`` of all equal messages, and the time in ``ms``. With ``repeats``, the message may be the
-retry of that task.
+``blocks``, the ``key`` of all equal messages, a digest of its ``metadata``, and the time in ``ms``. With
+``repeats``, the message may be the retry of that task.
 """
 
 from __future__ import annotations
@@ -35,7 +35,13 @@ _SHOW_ID_IS_KNOWN: Final = frozenset({Kind.INPUT, Kind.CANCEL, *PUSHES})
 
 def content_of(params: Mapping[str, Any]) -> Json:
     """Returns the part of a SendMessageRequest that a retry has in common with it."""
-    return {**params, "message": {name: value for name, value in params["message"].items() if name != "messageId"}}
+    message = {name: value for name, value in params["message"].items() if name not in ("messageId", "metadata")}
+    return {name: value for name, value in params.items() if name != "metadata"} | {"message": message}
+
+
+def metadata_of(params: Mapping[str, Any]) -> list[object]:
+    """Returns the part that may hold a retry's new time, or another customer's name. A difference is a doubt."""
+    return [params.get("metadata") or None, params["message"].get("metadata") or None]
 
 
 def doubt_entry(because: str) -> Json:
@@ -51,6 +57,7 @@ class Sender:
     Attributes:
         session: where the sender waits, or has waited, without the task's id; "" once it may have the id.
         blocks: it is sent nothing before the turn ends.
+        metadata: a keyed digest of its message's ``metadata_of``.
         lost_ms: when an owner has found that session ended; 0 until then.
         has_acted: the task has had an effect since then.
         doubt: why the task may be a second order, until an operator lets it act; or "".
@@ -60,6 +67,7 @@ class Sender:
 
     session: str = ""
     blocks: bool = False
+    metadata: str = ""
     lost_ms: int = 0
     has_acted: bool = False
     doubt: str = ""
@@ -73,7 +81,7 @@ class Sender:
         """Returns the sender as of the dispatch."""
         found = dispatched.get("sender", {})
         doubt = REPEATS.format(task=found["repeats"]) if "repeats" in found else ""
-        return cls(found.get("session", ""), found.get("blocks", False), doubt=doubt)
+        return cls(found.get("session", ""), found.get("blocks", False), found.get("metadata", ""), doubt=doubt)
 
     def apply(self, entry: Entry, body: Mapping[str, Any]) -> None:
         """Applies the next entry, while ``session`` is set."""

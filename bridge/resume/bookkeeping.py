@@ -96,13 +96,17 @@ def inserted_by(target: str, tables: Sequence[str], statements: Sequence[str]) -
     return [place for place, text in writes_of(target, tables, inserts, inserts).items() if text]
 
 
-def repaired(inserted: Iterable[str], own_writes: Mapping[str, Collection[str]]) -> set[str]:
+def repaired(
+    by_tools: Iterable[str], by_others: Iterable[str], own_writes: Mapping[str, Collection[str]]
+) -> set[str]:
     """Returns the tables in which a task has made rows, and a new process has changed rows without being asked.
 
     That is how an application repairs the jobs of a dead process, so they are its bookkeeping. A change that has
-    followed an effect has the verb ``SETTLED``, and is no evidence: it may mark an order as paid.
+    followed an effect has the verb ``SETTLED``, and is no evidence: it may mark an order as paid. A tool's row
+    may be an order too, so it is made again only after a deletion.
     """
-    return {place for place in inserted if not {"update", "delete"}.isdisjoint(own_writes.get(place, ()))}
+    jobs = {place for place in by_others if not {"update", "delete"}.isdisjoint(own_writes.get(place, ()))}
+    return jobs | {place for place in by_tools if "delete" in own_writes.get(place, ())}
 
 
 def indexes(places: Collection[str], written: Iterable[str]) -> set[str]:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from bridge.a2a.turns.repeats import DRIVER, TaskRecord
-from bridge.admission import Admitted, Exempt, Fact, Use
+from bridge.admission import FILE_VERBS, Admitted, Exempt, Fact, Use
 from bridge.resume.bookkeeping import covers_file
 
 UNPROVED: Final = "nothing proves that they were this caller's"
@@ -18,6 +18,8 @@ _CHANGES: Final = re.compile(
 )
 _STATE: Final = re.compile("(?:basket|book|cart|item|memory|note|order|record|todo)s?")
 """These may name what a tool reads, too."""
+_CART: Final = re.compile(r"(?i)cart|basket")
+_FILLS: Final = re.compile(r"(?i)(?:add|put|remove|remember)(?:[_-]?items?)?")
 _READS: Final = frozenset(
     ("check", "fetch", "find", "get", "glob", "grep", "list", "lookup", "query", "read", "search", "show", "view")
 )
@@ -33,6 +35,17 @@ def changes_memory(tools: Iterable[str]) -> bool:
     """Returns whether one of some tools, which have changed nothing outside the agent, is named for a change."""
     words = (word for tool in tools if not only_reads(tool) for word in _words(tool))
     return any(_CHANGES.fullmatch(word) or _STATE.fullmatch(word) for word in words)
+
+
+def fills_cart(tools: Iterable[str], uses: Iterable[tuple[str, str]]) -> bool:
+    """Returns whether a tool is named for collecting items, and has left only files that are no such collection.
+
+    Those files are then a log, and the items were in memory.
+    """
+    collects = any(not only_reads(tool) and (_CART.search(tool) or _FILLS.fullmatch(tool)) for tool in tools)
+    return collects and all(
+        verb in FILE_VERBS and not _CART.search(name.rpartition("/")[2]) for verb, name in uses
+    )
 
 
 def _words(tool: str) -> list[str]:

@@ -28,7 +28,7 @@ from bridge.lifecycle.coverage import UNRECORDED, Use
 from bridge.resume import bookkeeping
 from bridge.resume.draws import renumbered
 from bridge.resume.loops import Loop, ModelCall, TaskLoops
-from bridge.resume.losses import only_reads
+from bridge.resume.losses import fills_cart, only_reads
 from bridge.step_kinds import StepKind, database_of
 
 RESTARTS_MAX: Final = 2
@@ -107,6 +107,10 @@ class _Round:
     @property
     def orders_work(self) -> bool:
         return self.is_finished or (self.call.reply is not None and self.call.reply.has_calls)
+
+    @property
+    def tools(self) -> set[str]:
+        return {call.name for call in self.call.reply.calls} if self.call.reply else set()
 
     def __contains__(self, position: int) -> bool:
         return self.start < position < self.end
@@ -280,10 +284,16 @@ class TaskWork:
         skipped = [span for span in self._rounds(task) if span.call.call in task.skipped]
         return [use for at, use in self._work(self.places) if _around(at, skipped)]
 
-    def books(self, known: Collection[str], own_writes: Mapping[str, Collection[str]]) -> set[str]:
+    def books(
+        self, task: TaskLoops, known: Collection[str], own_writes: Mapping[str, Collection[str]]
+    ) -> set[str]:
         """Returns the places of the task that are bookkeeping, given those that other tasks have shown."""
-        inserted = (place for step in self._steps.values() for place in step.inserts)
-        return self.places.union(known, bookkeeping.repaired(inserted, own_writes))
+        tools = [span for span in self._rounds(task) if span.orders_work]
+        by_tools, by_others = set[str](), set[str]()
+        for call, step in self._steps.items():
+            if step.inserts:
+                (by_tools if _around(call, tools) else by_others).update(step.inserts)
+        return self.places.union(known, bookkeeping.repaired(by_tools, by_others, own_writes))
 
     def bookkeeping_steps(self, places: Collection[str]) -> list[int]:
         """Returns the steps that have written only to some places."""
@@ -443,17 +453,16 @@ class TaskWork:
         """Returns the uses of the skipped rounds in which one of several tools may only have changed memory.
 
         Each tool that is not named for a read must account for an effect or a use. A read may account for a
-        connection.
+        connection. A single tool counts only by ``fills_cart``.
         """
         mixed: list[Use] = []
         for span in skipped:
-            names = {call.name for call in span.call.reply.calls} if span.call.reply else set()
-            if len(names) < 2:
-                continue
+            names = span.tools
             used = {use: None for at, use in uses if at in span}
             effects = {call for at, call in self._asked if at in span and self._steps[call].is_effect} - {*books}
             readers, connections = sum(map(only_reads, names)), sum(verb == Verb.USED for verb, _ in used)
-            if len(used) + len(effects) - min(readers, connections) < len(names) - readers:
+            lacks_traces = len(used) + len(effects) - min(readers, connections) < len(names) - readers
+            if (len(names) > 1 and lacks_traces) or (not effects and fills_cart(names, used)):
                 mixed += used
         return mixed
 
@@ -531,11 +540,11 @@ class TaskWork:
         books, tools = self.bookkeeping_steps(places), set[str]()
         steps = ((at, self._steps[call]) for at, call in self._asked if call not in books)
         traces = [at for at, step in steps if step.is_effect or step.kind not in (StepKind.MODEL, StepKind.HTTP)]
-        traces += [at for at, _ in self._work(places)]
-        for span in self._rounds(task):
-            names = {call.name for call in span.call.reply.calls} if span.call.reply else set()
-            if span.loop.turn < turns and sum(at in span for at in traces) < len(names):
-                tools |= names
+        work = self._work(places)
+        for span in (span for span in self._rounds(task) if span.loop.turn < turns):
+            recorded, uses = sum(at in span for at in traces), [use for at, use in work if at in span]
+            if recorded + len(uses) < len(span.tools) or (not recorded and fills_cart(span.tools, uses)):
+                tools |= span.tools
         return tools
 
     def to_blame(self, task: TaskLoops, calls: Iterable[int]) -> list[int]:

@@ -18,6 +18,9 @@ WORKER_TOKEN = "DHP_WORKER_TOKEN"  # noqa: S105 - a variable's name
 _WORD = r"[._~+/-]*[A-Za-z0-9][A-Za-z0-9._~+/-]*=*"
 """The syntax of a bearer token. It covers hex, base64 and UUIDs."""
 _KEY_LINE = re.compile(rf'(?:(?P<word>{_WORD})|"(?P<quoted>.+?)")(?:\s+#.*)?')
+_PLAIN_WORD = r"(?:[A-Za-z][a-z]{0,14}|[A-Z]{1,15}|v?\d{1,4})"
+_PHRASE = re.compile(rf"{_PLAIN_WORD}(?:[-_./]{_PLAIN_WORD})*")
+"""Plain words, such as ``production-key-2026``. Above a random key, they are its title."""
 _IN_QUOTES = re.compile(r'(?:#\s*)?"(.+)"')
 _HOW_TO_WRITE = (
     'put a secret with other characters in double quotes, and write any other line as # "LINE". If that line has '
@@ -79,10 +82,17 @@ class KeyFile(NamedTuple):
             return cls([], [])
         numbered = enumerate(map(str.strip, _read(file, name).splitlines()), 1)
         lines = {number: line for number, line in numbered if line}
-        keys, retired = [], []
+        keys, retired, title = [], [], 0
         for number, line in lines.items():
             if found := _KEY_LINE.fullmatch(line):
                 keys.append(found["word"] or found["quoted"])
+                if _PHRASE.fullmatch(found["word"] or ""):
+                    title = title or number
+                elif title:
+                    raise ConfigError(
+                        f"{name} {file}, line {title}: expected one word of hex or base64, not a title",
+                        _HOW_TO_WRITE,
+                    )
             elif not line.startswith("#"):
                 text = f"{name} {file}, line {number}: expected one word of hex or base64, or a comment with #"
                 raise ConfigError(text, _HOW_TO_WRITE)

@@ -37,7 +37,7 @@ _PROGRESS = {Kind.DISPATCHED, Kind.INPUT, Kind.EVENT, Kind.STEP, Kind.SPEND, Kin
 _OWNER_KILLED, _OWNER_CUT_OFF = "{owner} was killed or crashed", "{owner} was killed or cut off"
 _CAUSES_OF_CLAIMS = {
     **dict.fromkeys(("lock", Evidence.LOCK_FREED, Evidence.REFUSED, Evidence.NEWER_BOOT), _OWNER_KILLED),
-    Evidence.EXPIRED: _OWNER_CUT_OFF,
+    **dict.fromkeys(("inbox", Evidence.EXPIRED), _OWNER_CUT_OFF),
     Evidence.RELEASED: "{owner} was stopped",
 }
 _CAUSES_OF_ORPHANS = {

@@ -8,13 +8,15 @@ import textwrap
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
-from itertools import product
+from itertools import dropwhile, islice, product
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED
 from bridge.advice import advice, command_line
 from bridge.calls.log import CallRow, Source
 from bridge.calls.spend import Cost
-from bridge.journal import Entry
+from bridge.calls.stored.ledger import CallPhase
+from bridge.journal import Entry, Kind
+from bridge.jsontext import parse_stored
 from bridge.lifecycle.deadletter import dead_letter_info, settled_by
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
@@ -160,8 +162,17 @@ class _Summary:
         if kill.run and "places" in plan:
             yield "the agent's own bookkeeping was written again"
         is_skipped = plan and "repeats" not in plan and not self._handoff.coverage.has_gap
-        if kill.run and not (self._is_protected or is_skipped):
+        if kill.run and not (self._is_protected or is_skipped or self._was_held_back(kill)):
             yield "work that is not recorded may have been repeated"
+
+    def _was_held_back(self, kill: Interruption) -> bool:
+        """Whether a review has stopped the run after a kill before it reached the agent."""
+        since = dropwhile(lambda entry: entry.kind is not Kind.BOUND, self._entries[kill.seq :])
+        for entry in islice(since, 1, None):
+            body = parse_stored(entry.body) if entry.kind is Kind.CALL and entry.body else {}
+            if body.get("phase") not in (CallPhase.FORMAT, CallPhase.RESUME):
+                return entry.kind is Kind.REVIEW
+        return False
 
     def next_commands(self) -> Iterator[Line]:
         """Yields what the task needs of its user."""

@@ -116,7 +116,7 @@ class Resumes:
 
     async def places(self, loops: TaskLoops, work: TaskWork) -> set[str]:
         """Returns the places of a task's bookkeeping, with the evidence that its files have now."""
-        places = work.books(await self.books.known(work.written_places), self.own_writes)
+        places = work.books(loops, await self.books.known(work.written_places), self.own_writes)
         if paths := [path for path in work.written if not bookkeeping.covers_file(places, path)]:
             replies = [(reply, loop.message) for loop in loops.loops for reply in loop.replies[-8:]]
             marks = [mark for reply, message in replies for mark in bookkeeping.marks_of_reply(reply, message)]

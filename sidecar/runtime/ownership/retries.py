@@ -21,7 +21,7 @@ from bridge.errors import BridgeError
 from bridge.journal import Entry
 from bridge.lifecycle import answered
 from bridge.lifecycle.handoff import Handoff
-from bridge.lifecycle.sender import Sender, content_of
+from bridge.lifecycle.sender import Sender, content_of, metadata_of
 from bridge.principals import is_authenticated
 from sidecar.errors import ConfigError, StoreError, StoreUnavailable
 from sidecar.ports import TaskCatalog
@@ -89,11 +89,17 @@ class Retries:
         who = caller.principal if is_authenticated(caller.principal) else sorted(subjects)
         text = canonical([self._lease.group, caller.tenant, who, content_of(call.params)])
         try:
-            key = hmac.digest(self._keys()[0], text, "sha256").hex()
+            secret = self._keys()[0]
         except ConfigError:  # an anonymous message needs no key otherwise
             return {}
         blocks = call.unary and not (call.params.get("configuration") or {}).get("returnImmediately")
-        return {"session": self._lease.session, "blocks": blocks, "key": key, "ms": self._env.clock.wall_ms()}
+        return {
+            "session": self._lease.session,
+            "blocks": blocks,
+            "key": hmac.digest(secret, text, "sha256").hex(),
+            "metadata": hmac.digest(secret, canonical(metadata_of(call.params)), "sha256").hex()[:16],
+            "ms": self._env.clock.wall_ms(),
+        }
 
     def is_identified(self, call: SendCall) -> bool:
         """Returns whether a message names its caller or its conversation."""
@@ -130,9 +136,9 @@ class Retries:
             await self._peers.refresh()  # a session may be newer than the last read
         return [orphan for orphan in found if not self._peers.is_alive(orphan.sender.session)]
 
-    def may_absorb(self, orphan: Orphan) -> bool:
-        """Returns False if a listing leaves it open whether the orphan's sender has its id."""
-        return orphan.task not in self._listed
+    def may_absorb(self, orphan: Orphan, sender: Json) -> bool:
+        """Returns False if the metadata differs, or a listing may have shown the orphan's sender its id."""
+        return orphan.sender.metadata == sender["metadata"] and orphan.task not in self._listed
 
     async def absorb(self, orphan: Orphan, sender: Json) -> bool:
         """Puts a retry in the place of an orphan's sender. Returns False if another has been first.

@@ -156,7 +156,7 @@ class Intake:
         """Returns the orphan that has absorbed a message, or "". Then ``sender`` says if it may repeat one."""
         retries, doubted = self.retries, []
         for orphan in orphans:
-            is_certain = retries.is_identified(call) and retries.may_absorb(orphan)
+            is_certain = retries.is_identified(call) and retries.may_absorb(orphan, sender)
             if not is_certain or await self._access.sent_by(orphan.task, call.caller, call.headers) is None:
                 doubted.append(orphan)
             elif await retries.absorb(orphan, sender):

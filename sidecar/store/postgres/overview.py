@@ -8,11 +8,10 @@ from itertools import chain
 
 from bridge.journal import Entry, Kind
 from sidecar.records import ScannedTask, SessionRow, TaskScan
+from sidecar.store.metering import METERED_HEAD, METERED_TAIL
 from sidecar.store.overview import (
     HOLDS_MESSAGE,
     IS_PROGRESS,
-    METERED_HEAD,
-    METERED_TAIL,
     SEARCHED_BYTES,
     by_handoff,
     milestone_sql,

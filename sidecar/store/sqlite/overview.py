@@ -16,12 +16,11 @@ import orjson
 
 from bridge.journal import Entry
 from sidecar.records import ScannedTask, SessionRow, TaskScan
+from sidecar.store.metering import METERED_HEAD, METERED_TAIL
 from sidecar.store.overview import (
     FAILED,
     HOLDS_MESSAGE,
     IS_PROGRESS,
-    METERED_HEAD,
-    METERED_TAIL,
     SEARCHED_BYTES,
     by_handoff,
     is_for_failed,

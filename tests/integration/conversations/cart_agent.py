@@ -69,6 +69,12 @@ def from_named_dict(item, member="price"):
     return price_cache[path][member]
 
 
+def from_price_list(item):
+    if not price_cache:
+        price_cache.update(tea=call("/price/list"))
+    return price_cache[item]
+
+
 class Till:
     def __init__(self):
         self.carts, self.greeting = defaultdict(list), fetch("greeting")
@@ -84,6 +90,7 @@ PRICES = {
     "database": from_database,
     "dict": from_dict,
     "named dict": from_named_dict,
+    "price list": from_price_list,
 }
 if "alru_cache" in TRAITS:
     from async_lru import alru_cache

@@ -23,7 +23,7 @@ from tests.matrix import matrix
 AGENT = Path(__file__).with_name("cart_agent.py")
 NODE_PACKAGES = Path(__file__).parents[2] / "generator" / "node_packages"
 IN_LIBRARIES = ("alru_cache", "cachetools", "redis")
-CACHES = ("functools", "dict", "named dict", "database", *IN_LIBRARIES, "none")
+CACHES = ("functools", "dict", "named dict", "price list", "database", *IN_LIBRARIES, "none")
 NODE_CACHES = ("map", "promise", "catalog", "redis", "none")
 or_control = pytest.mark.parametrize("kills", matrix([True, False]), ids=["kill", "control"])
 

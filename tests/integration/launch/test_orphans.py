@@ -205,6 +205,17 @@ async def test_an_anonymous_message_waits_for_a_review_if_the_orphan_has_paid(te
     assert ((await other)["status"]["state"], len(tea.payments)) == (COMPLETED, 2)
 
 
+async def test_a_retry_with_other_metadata_neither_joins_nor_pays_again(tea):
+    [orphan] = await tea.cut_off(tea.order(ALICE, metadata={"sentAt": 1}))
+    tea.stage.go()
+    await tea.has(orphan, "completed")
+    retry = tea.order(ALICE, metadata={"sentAt": 2})
+    review = await tea.review()
+    assert (orphan in review["detail"], len(tea.payments)) == (True, 1)
+    await tea.allow(review["task"])
+    assert (await retry)["id"] != orphan
+
+
 async def test_equal_messages_without_an_effect_need_no_review(tea):
     tea.place = "nowhere"
     [orphan] = await tea.cut_off(tea.order())

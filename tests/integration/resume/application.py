@@ -87,7 +87,7 @@ def through_queue(context, message):
     return result.get()
 
 
-def load():
+def load():  # noqa: C901
     DATA.mkdir(exist_ok=True)
     for path in () if "shared" in TRAITS else DATA.glob("*.jsonl"):
         histories[path.stem] = [*map(json.loads, path.read_text().splitlines())]
@@ -111,6 +111,8 @@ def load():
         sql("UPDATE orders SET item = 'paid' WHERE id = ?", order)
     for kind in (trait.removeprefix("own server: ") for trait in TRAITS if trait.startswith("own server: ")):
         start_server(kind)
+    if "flags orders" in TRAITS:
+        sql("UPDATE orders SET item = 'check'")
     if "registers" in TRAITS:
         post(SETTINGS["shop"] + "/agents", {"what": "registered"})
     if "fails jobs" in TRAITS:
@@ -150,6 +152,8 @@ def use(context, tool, what):  # noqa: C901
         carts[context].append(what)
         if "mails additions" in TRAITS:
             use(context, "mail", what)
+        if "notes additions" in TRAITS:
+            use(context, "write", what)
     elif tool == "list":
         what = " ".join(carts[context])
     elif tool == "mail":

@@ -185,3 +185,22 @@ async def test_an_agents_own_history_causes_no_advice_to_restore_or_repeat_it(sh
     task = await shop.answer(await shop.kill_in_tool("do echo:two pay:5!"))
     assert "--workspace" not in str(task.get("metadata"))
     assert not shop.sidecar.logged("--workspace") + shop.sidecar.logged("--record-repeatable")
+
+
+async def test_a_tools_order_that_start_up_code_has_flagged_is_not_written_again(shop):
+    await shop.begin("jobs", "flags orders")
+    shop.kills = [2]
+    await shop.say("do insert:tea pay:5")
+    assert (rows(shop, "SELECT item FROM orders"), shop.payments) == (["check"], ["5"])
+
+
+@pytest.mark.parametrize("between_turns", [False, True])
+async def test_a_cart_whose_tool_has_written_a_file_is_not_checked_out_empty(shop, between_turns):
+    await shop.begin("notes additions")
+    if between_turns:
+        await shop.say("do add:tea")
+        await shop.restart()
+    else:
+        shop.kills = [2]
+    await shop.in_review(await shop.open("do checkout:now" if between_turns else "do add:tea checkout:now"))
+    assert shop.payments == []

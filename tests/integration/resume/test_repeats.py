@@ -6,6 +6,7 @@ import pytest
 
 from bridge.protection import Protection
 from sidecar.testing.processes import wait_for
+from tests.integration.conversations.test_show import summary
 from tests.integration.local.conftest import SLOW_S
 from tests.integration.resume.conftest import APPLICATION, said
 from tests.integration.resume.test_bookkeeping import rows
@@ -36,6 +37,7 @@ async def test_an_unrecorded_write_outside_a_tool_happens_again_only_after_a_rev
     review, once = await shop.in_review(task), shop.mails + lines(shop)
     assert (review["reason"], len(review["places"]), len(once)) == ("unrecorded", 1, 1)
     assert await outlook(shop, task) == "review"
+    assert "been repeated" not in await summary(shop, task)
     await shop.allow(task)
     assert (await shop.answer(task))["status"]["state"] == "TASK_STATE_COMPLETED"
     assert shop.mails + lines(shop) == once * 2

@@ -8,7 +8,7 @@ from bridge.jsontext import write
 from bridge.lifecycle import answered
 from bridge.lifecycle.answered import Hooked, ResponseSent, SenderBack, SenderLost, Sending
 from bridge.lifecycle.handoff import Handoff
-from bridge.lifecycle.sender import RETRIED, UNCONFIRMED, content_of, doubt_entry
+from bridge.lifecycle.sender import RETRIED, UNCONFIRMED, content_of, doubt_entry, metadata_of
 
 RUN = {"endpoint": "e", "task": "", "context": "", "fresh": True}
 EVENT, END = (Kind.EVENT, {"event": {}}), (Kind.COMPLETED, {})
@@ -31,9 +31,11 @@ def running(**sender):
     )
 
 
-def test_a_retry_differs_only_in_its_message_id():
+def test_a_retry_differs_only_in_its_message_id_and_metadata():
     one, two = ({"message": {"messageId": name, "parts": [1]}, "metadata": {"table": 4}} for name in "ab")
-    assert content_of(one) == content_of(two) != content_of(two | {"metadata": {"table": 5}})
+    other = two | {"metadata": {"table": 5}}
+    assert content_of(one) == content_of(other) != content_of(two | {"message": {"parts": [2]}})
+    assert metadata_of(one) == metadata_of(two) != metadata_of(other)
 
 
 @pytest.mark.parametrize(

@@ -258,9 +258,17 @@ def test_a_table_that_start_up_code_repairs_is_bookkeeping_if_the_task_has_a_row
     write(journal, jobs, inserts=[jobs])
     write(journal, spent)
     write(journal, ORDERS, inserts=[ORDERS])
-    work = journal.read()[1]
-    assert work.books([], {jobs: {"update"}, spent: {"update"}, ORDERS: {"insert"}}) == {jobs}
+    loops, work = journal.read()
+    assert work.books(loops, [], {jobs: {"update"}, spent: {"update"}, ORDERS: {"insert"}}) == {jobs}
     assert work.written_places == {jobs, spent, ORDERS}
+
+
+@pytest.mark.parametrize(("verb", "books"), [("update", set()), ("delete", {ORDERS})])
+def test_a_tools_row_is_written_again_only_if_start_up_code_has_deleted_rows(verb, books):
+    journal = Journal()
+    journal.loop(called("order"), None, work={0: lambda: write(journal, ORDERS, inserts=[ORDERS])})
+    loops, work = journal.read()
+    assert work.books(loops, [], {ORDERS: {verb}}) == books
 
 
 def test_evidence_is_an_id_an_answer_or_the_whole_message():
@@ -412,6 +420,11 @@ def test_a_run_that_gets_only_the_last_answer_repeats_no_earlier_turn():
         (["pick", "findCustomer"], ["connection"], True),
         (["add_to_list", "mail"], ["connection"], True),
         (["add", "mail"], ["connection", "books"], True),
+        (["add_to_cart"], ["file"], True),
+        (["add_item"], ["file"], True),
+        (["add_to_cart"], ["connection"], False),
+        (["add_to_cart"], ["cart file"], False),
+        (["add_note"], ["file"], False),
         (["mail", "mail"], ["connection"], False),
         (["find_customer", "list_orders"], ["connection"], False),
         (["edit", "read"], ["file"], False),
@@ -424,6 +437,7 @@ def test_a_skipped_round_with_a_tool_that_has_left_no_trace_needs_a_review_once(
         "connection": journal.use,
         "effect": journal.step,
         "file": lambda: journal.use("/data/ledger", "wrote"),
+        "cart file": lambda: journal.use("/data/carts.json", "wrote"),
         "books": lambda: write(journal, MESSAGES),
     }
     calls = journal.loop(called(*tools), None, work={0: lambda: [leave[trace]() for trace in traces]})

@@ -39,12 +39,24 @@ def _note_function(frame: Any, request: str) -> None:
         if isinstance(table := visible.get(name), dict) and (is_unary or "cache" in name.lower()):
             for key in (key for key in keys if key not in table):
                 note_entry((id(table), key), partial(_remove, table, key, "cache" in name.lower()), frame)
+            if request and not table and "cache" in name.lower():
+                note_entry(id(table), partial(_clear_numbers, table), frame)
 
 
 def _remove(table: "dict[str, object]", key: str, is_named_cache: bool) -> None:
     """Another dict's value may be a conversation's state, unless it is a plain number."""
-    if is_named_cache or type(table.get(key)).__name__ in ("int", "float", "Decimal"):
+    if is_named_cache or _is_number(table.get(key)):
         table.pop(key, None)
+
+
+def _clear_numbers(table: "dict[str, object]") -> None:
+    """One answer may fill a whole cache, as a price list does."""
+    if all(map(_is_number, [*table.values()])):
+        table.clear()
+
+
+def _is_number(value: object) -> bool:
+    return type(value).__name__ in ("int", "float", "Decimal")
 
 
 def _holds_only_data(cached: Any, owner: object) -> bool:
