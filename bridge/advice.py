@@ -128,7 +128,7 @@ _FIND_USES: Final = (
     "twice."
 )
 _RECORD_USES: Final = (
-    "Do that in a Python function that --record-function names or that has the decorator @recorded."
+    "In a Python agent, do that in a function that --record-function names or that has the decorator @recorded."
 )
 _REPEAT: Final = (Choice("resolve", "A repeat does no harm, or you have undone the changes", _RUN_AGAIN),)
 _RESUME: Final = "A new run starts, in which finished tools do not run again."
@@ -331,7 +331,7 @@ CASES: Final[Mapping[str, Case]] = {
                 "The next run uses the database as it is, and sends its new commands without asking.",
             ),
         ),
-        "If Redis has lost data, set appendonly yes. " + _SQL_HARMLESS,
+        "If Redis has lost data in a restart, set appendonly yes.",
         subject="{call}, to the database as it is now",
     ),
     "session_lost": Case(

@@ -39,6 +39,7 @@ _DATABASE_CLIENT: Final = re.compile(
     r"(?i)sql|postgres|pg8000|mongo|^motor$|maria|tedious|oracle|cassandra|neo4j|memcache|redis|valkey|db$"
 )
 _WRITES: Final = re.compile(r"(?i)\b(?:insert|update|delete|replace|merge)\b")
+_COUNTS: Final = re.compile(r"""(?i)\s*update\s+\S+\s+set\s+["`]?(\w+)["`]?\s*=[\s(]*\S*?\1["`]?\s*[-+][^,]*""")
 _INSERTS: Final = re.compile(r"(?i)\s*insert\b")
 
 
@@ -88,6 +89,12 @@ def writes_of(target: str, tables: Sequence[str], statements: Sequence[str], val
         if table := next((word for word in words if word in written), ""):
             written[table].append(str(value))
     return {place_of(target, table): "".join(texts) for table, texts in written.items()}
+
+
+def only_counts(statements: Sequence[str]) -> bool:
+    """Returns whether a transaction only adds to numbers, as a spent credit does. That is never bookkeeping."""
+    writes = [statement for statement in statements if _WRITES.search(statement)]
+    return bool(writes) and all(map(_COUNTS.fullmatch, writes))
 
 
 def inserted_by(target: str, tables: Sequence[str], statements: Sequence[str]) -> list[str]:
@@ -142,11 +149,12 @@ def covers_database(places: Collection[str], target: str, own_writes: Iterable[s
 
 
 def covers_file(places: Collection[str], path: str) -> bool:
-    """Returns whether a file is bookkeeping: a place, a lock, or a temporary copy beside a place."""
+    """Returns whether a file is bookkeeping: a place, a lock, a temporary copy beside a place, or its target."""
     directory, _, name = path.rpartition("/")
     if path in places or (directory and _OF_PROCESS.fullmatch(path)):
         return True
     neighbours = (place.rpartition("/") for place in places)
     names = [other for parent, _, other in neighbours if directory and parent == directory]
     is_copy = any(f"{other}." in f"{name}." and name.lstrip(".").startswith(other.lstrip(".")) for other in names)
-    return is_copy or bool(names and _TEMPORARY.search(name))
+    has_copy = any(other.startswith(f"{name}.") and _TEMPORARY.search(other) for other in names)
+    return is_copy or has_copy or bool(names and _TEMPORARY.search(name))

@@ -5,8 +5,8 @@ journal, and otherwise *cut*. A resume skips the finished rounds that did unreco
 the agent again with their steps replayed. Bookkeeping is live.
 
 A ``resume`` entry precedes each run of a task that resumes. Its members are those of ``Plan``. A run that has
-diverged writes one with ``blamed``, the rounds that its successor must skip. One with ``review`` asks for that.
-One with ``turned_away`` says that the agent has ended a re-run without taking its message up.
+diverged writes one with ``blamed``, the rounds or writes that its successor must drop. One with ``review`` asks
+for that. One with ``turned_away`` says that the agent has ended a re-run without taking its message up.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Plan(NamedTuple):
     Attributes:
         skipped: the model calls whose rounds the agent is not given.
         dropped: the steps that are never replayed: those of these rounds, and the bookkeeping.
-        waived: the side calls, which the agent need not make again.
+        waived: the side calls and closing writes, which the agent need not make again.
         withheld: the positions of the entries whose ids, drawn values and rows are not given again.
         omitted: those of them whose draws the run does not make.
         renumbered: the new keys of the other draws; see ``bridge.resume.draws``. The key "" withholds one.
@@ -173,6 +173,7 @@ class TaskWork:
     _asked: list[tuple[int, int]] = field(default_factory=list)  # each step of a run, by position
     _draws: dict[int, Json] = field(default_factory=dict)  # the values in each entry, by key
     _reads: list[int] = field(default_factory=list)
+    _snapshots: list[int] = field(default_factory=list)  # the positions of those with changes to a workspace
     _blamed: set[int] = field(default_factory=set)
     _own_writes: dict[int, set[str]] = field(default_factory=dict)  # by the number of the ``_events`` before them
     _tables_at: dict[int, Sequence[str]] = field(default_factory=dict)  # the same, by position
@@ -235,6 +236,8 @@ class TaskWork:
             self._draws[position] = body.get("clocks", {}) | body.get("drawn", {})
         elif phase == CallPhase.READS:
             self._reads.append(position)
+        elif phase == CallPhase.FILES:
+            self._snapshots += [position] if body.get("changes") else []
         elif phase == CallPhase.BOOKS:
             self.places.update(body.get("places", ()))
             self._present = self._present.union(body.get("present", ())).difference(body.get("gone", ()))
@@ -335,6 +338,8 @@ class TaskWork:
             if is_unseen or span.call.call in self._blamed or _any_in(work, span)
         }
         skipped = [span for span in rounds if span.call.call in dirty]
+        closing = self._closing_writes(rounds, books)
+        books = [call for call in books if call not in closing]
         dropped = {*dirty, *books, *self._inside(skipped, rounds), *self._not_its_own(strays, rounds)}
         private = bookkeeping.private_directories(places, (), "")
         doubted = [(at, use) for at, use in uses if not _overwrites_after_loop(at, use, rounds, private)]
@@ -355,8 +360,9 @@ class TaskWork:
         names = renumbered(kept, (key for at in omitted for key in self._draws.get(at, ())))
         names |= dict.fromkeys(self._keys_of_stored_ids(books, dropped, withheld), "")
         return Plan(
-            sorted(dirty), sorted(dropped - {*sides}), sides, sorted(withheld), sorted(omitted), names,
-            sorted(places), files, repeats=repeats, renames=bool(self.turned_away), from_answer=self.from_answer,
+            sorted(dirty), sorted(dropped - {*sides}), [*sides, *closing], sorted(withheld), sorted(omitted),
+            names, sorted(places), files,
+            repeats=repeats, renames=bool(self.turned_away), from_answer=self.from_answer,
         )  # fmt: skip
 
     def uses_outside_rounds(self, task: TaskLoops, places: Collection[str], *, from_turn: bool) -> list[Use]:
@@ -402,6 +408,22 @@ class TaskWork:
                     span.end = position
                 current.clear()
         return rounds
+
+    def _closing_writes(self, rounds: Sequence[_Round], books: Collection[int]) -> list[int]:
+        """Returns the bookkeeping steps whose places the task has written only after a loop's last answer.
+
+        Such a place may be an outbox, so an equal write is replayed. One that a run has not matched is blamed.
+        """
+        ends = [span for span in rounds if span.call.reply is not None and not span.orders_work]
+        steps = {call: self._steps[call] for call in books}
+        late = {call for call in books if any(call > span.call.answered_at for span in _around(call, ends))}
+        late -= self._blamed
+        earlier = {place for call, step in steps.items() if call not in late for place in step.places}
+        return sorted(
+            call
+            for call in late
+            if steps[call].is_settled and not steps[call].origin and earlier.isdisjoint(steps[call].places)
+        )
 
     def _inside(self, skipped: Sequence[_Round], rounds: Sequence[_Round]) -> set[int]:
         """Returns the steps of some rounds. Beside a parallel loop, an effect may be that loop's, and stays."""
@@ -452,8 +474,8 @@ class TaskWork:
     ) -> list[Use]:
         """Returns the uses of the skipped rounds in which one of several tools may only have changed memory.
 
-        Each tool that is not named for a read must account for an effect or a use. A read may account for a
-        connection. A single tool counts only by ``fills_cart``.
+        Each tool that is not named for a read must account for an effect, a use or a changed workspace. A read may
+        account for a connection. A single tool counts only by ``fills_cart``.
         """
         mixed: list[Use] = []
         for span in skipped:
@@ -461,7 +483,8 @@ class TaskWork:
             used = {use: None for at, use in uses if at in span}
             effects = {call for at, call in self._asked if at in span and self._steps[call].is_effect} - {*books}
             readers, connections = sum(map(only_reads, names)), sum(verb == Verb.USED for verb, _ in used)
-            lacks_traces = len(used) + len(effects) - min(readers, connections) < len(names) - readers
+            traces = len(used) + len(effects) + _any_in(self._snapshots, span)
+            lacks_traces = traces - min(readers, connections) < len(names) - readers
             if (len(names) > 1 and lacks_traces) or (not effects and fills_cart(names, used)):
                 mixed += used
         return mixed

@@ -86,7 +86,8 @@ class KeyFile(NamedTuple):
         for number, line in lines.items():
             if found := _KEY_LINE.fullmatch(line):
                 keys.append(found["word"] or found["quoted"])
-                if _PHRASE.fullmatch(found["word"] or ""):
+                only_decrypts = 0 < least <= len(keys[-1]) < SECRET_LEAST  # as a short fallback secret does
+                if _PHRASE.fullmatch(found["word"] or "") and not only_decrypts:
                     title = title or number
                 elif title:
                     raise ConfigError(

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequen
 from contextlib import suppress
 from typing import Protocol
 
+from bridge.a2a.reconciliation.narration import Said
 from bridge.calls.identity.keys import Effect
 from bridge.calls.stored.ledger import FORMAT_ENTRY, RESUME_FORMAT, CallPhase
 from bridge.forks.killed_runs import KilledJournal, Parsed
@@ -186,6 +187,12 @@ class Resumes:
         """See ``ResumePlanner.has_loops``."""
         return any(loop.final_text for loop in (await self.loops(task)).loops)
 
+    async def answers(self, task: str) -> list[Said]:
+        """See ``ResumePlanner.answers``."""
+        loops = (await self.read(task))[0]
+        replies = {call.call: call.reply for loop in loops.loops if loop.uses_tools for call in loop.calls}
+        return [Said(reply.text, call in loops.skipped) for call, reply in sorted(replies.items()) if reply]
+
     async def untraced_tools(self, task: str, *, is_open: bool) -> set[str]:
         """See ``ResumePlanner.untraced_tools``."""
         loops, work = await self.read(task)
@@ -301,6 +308,7 @@ class RunResume:
         if self._history.resumes or not books:
             current = requests.places.finished_rounds or work.to_blame(loops, unused)
             blamed = [call for call in current if may_skip and call not in loops.skipped]
+            blamed = blamed or [call for call in books if self._history.unused_by_others(call)]  # closing writes
             if not blamed:
                 return False
         await self._stop(blamed=blamed)

@@ -7,9 +7,13 @@ artifact is shown under two ids, no text is shown twice, and differing text from
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 from bridge.a2a.protocol.extension import ORDER, WITHDRAWN
 from bridge.a2a.reconciliation.artifact_matcher import ArtifactMatcher
 from bridge.a2a.reconciliation.cut import CutArtifact
+from bridge.a2a.reconciliation.narration import Narration, Narrations
 from bridge.a2a.reconciliation.outcomes import Outcome, Rewind, Show
 from bridge.a2a.reconciliation.shown import ShownArtifact, ShownOutput
 from bridge.a2a.task.artifact import Artifact, changed_metadata, extended_head, head_of, same_head
@@ -121,15 +125,16 @@ class ArtifactReconciler:
 
     Args:
         shown: advanced by every outcome that is returned.
+        narrations: the text of the rounds that the run skips.
 
     Attributes:
         artifacts: this run's artifacts by public id, in the order in which it produced them.
     """
 
-    __slots__ = ("_in_order", "_pairing", "_public", "_shown", "artifacts")
+    __slots__ = ("_in_order", "_narrations", "_pairing", "_public", "_shown", "artifacts")
 
-    def __init__(self, shown: ShownOutput) -> None:
-        self._shown = shown
+    def __init__(self, shown: ShownOutput, narrations: Narrations) -> None:
+        self._shown, self._narrations = shown, narrations
         self.artifacts: dict[str, RerunArtifact] = {}
         self._public: dict[str, str] = {}
         for each in shown.cut.artifacts if shown.cut else ():
@@ -212,6 +217,10 @@ class ArtifactReconciler:
         rerun = self.artifacts.get(public)
         if known is None or is_withdrawn(known.head):
             return self._create(public, agent, update)
+        if self._narrations.answers and (rerun is None or update.get("append")):
+            chunk = self._with_skipped_text(public, chunk)
+        elif self._narrations.answers:
+            update = update | {"artifact": self.with_skipped_text(chunk)}
         parts = chunk.get("parts") or []
         if rerun is None:
             rerun = self.artifacts[public] = RerunArtifact(public, agent, chunk, last=last)
@@ -229,6 +238,24 @@ class ArtifactReconciler:
         if rerun.complete:
             return self._send_beyond(rerun, known, update, beyond)
         return self.replace(rerun) if rerun.must_replace else []
+
+    def _with_skipped_text(self, public: str, chunk: Json) -> Json:
+        """Adds the skipped answers to a chunk of an artifact that repeats a shown text."""
+        known, rerun = self._shown.artifacts[public], self.artifacts.get(public)
+        narrations = self._narrations.of_artifact
+        if rerun is None and len(runs := known.content.runs()) == 1:
+            narrations[public] = Narration(runs[0].text, self._narrations.answers)
+        match = ContentMatcher(known.content) if rerun is None else rerun.match
+        if match is None or match.diverged or public not in narrations:
+            return chunk
+        return _with_text(chunk, partial(narrations[public].chunk, position=match.position.chars))
+
+    def with_skipped_text(self, artifact: Json) -> Json:
+        """Adds the skipped answers to a whole artifact of the agent, once its stream has caught up."""
+        rerun = self.by_agent_id(artifact.get("artifactId") or "")
+        if rerun is None or not rerun.live or rerun.public not in self._narrations.of_artifact:
+            return artifact
+        return _with_text(artifact, self._narrations.of_artifact[rerun.public].whole)
 
     def differing_artifacts(self) -> list[RerunArtifact]:
         """Returns this run's artifacts that differ from the shown ones in content, metadata or name."""
@@ -356,6 +383,14 @@ class ArtifactReconciler:
 
     def _ids(self) -> Json:
         return {"taskId": self._shown.task_id, "contextId": self._shown.context_id}
+
+
+def _with_text(artifact: Json, change: Callable[[str], str]) -> Json:
+    """Changes the text of an artifact that has nothing else."""
+    runs = Content(artifact.get("parts") or ()).runs()
+    if len(runs) != 1 or runs[0].rest is None or (text := change(runs[0].text)) == runs[0].text:
+        return artifact
+    return artifact | {"parts": [runs[0].rest | {"text": text}]}
 
 
 def _changes_nothing(known: ShownArtifact, chunk: Json, *, append: bool, last: bool) -> bool:

@@ -30,6 +30,7 @@ from bridge.a2a.protocol.dialect import (
 from bridge.a2a.protocol.extension import CONTINUES, NO_MARKS, Marks
 from bridge.a2a.reconciliation.artifact_reconciler import ArtifactReconciler, with_artifact_order
 from bridge.a2a.reconciliation.cut import CutArtifact
+from bridge.a2a.reconciliation.narration import Narrations
 from bridge.a2a.reconciliation.outcomes import (
     Finish,
     Outcome,
@@ -72,7 +73,16 @@ class RunReconciler:
         seed: the Task to show first if the agent's first event is not a Task. Defaults to a minimal Task.
     """
 
-    __slots__ = ("_artifacts", "_artifacts_unloaded", "_replied", "_seed", "_statuses", "fresh", "shown")
+    __slots__ = (
+        "_artifacts",
+        "_artifacts_unloaded",
+        "_replied",
+        "_seed",
+        "_statuses",
+        "fresh",
+        "narrations",
+        "shown",
+    )
 
     def __init__(
         self, shown: ShownOutput, *, fresh: bool, reattached: bool = False, seed: Json | None = None
@@ -84,9 +94,10 @@ class RunReconciler:
         self.fresh = fresh or not shown.begun
         self._seed = seed
         self._replied = 0
+        self.narrations = Narrations()
         if not fresh and not reattached:
             shown.begin_run()
-        self._artifacts = None if self.fresh else ArtifactReconciler(shown)
+        self._artifacts = None if self.fresh else ArtifactReconciler(shown, self.narrations)
         self._statuses = StatusReconciler(shown, fresh=self.fresh)
 
     @property
@@ -139,7 +150,7 @@ class RunReconciler:
         """Undoes ``unload``, given the shown output as folded from the whole journal."""
         self.shown.reload(whole)
         if self._artifacts_unloaded:
-            self._artifacts, self._artifacts_unloaded = ArtifactReconciler(self.shown), False
+            self._artifacts, self._artifacts_unloaded = ArtifactReconciler(self.shown, self.narrations), False
 
     def owes(self, task: Json) -> Json | None:
         """Returns the recorded answer that the agent seems to lack, judging by the question in its Task.
@@ -176,7 +187,7 @@ class RunReconciler:
         """Makes a new run begin with the last answer, which is then ``owed`` (see ``ShownOutput``)."""
         _require_loaded(self.shown)
         self.shown.begin_at_turn()
-        self._artifacts = ArtifactReconciler(self.shown)
+        self._artifacts = ArtifactReconciler(self.shown, self.narrations)
         self._statuses = StatusReconciler(self.shown, fresh=False)
 
     def record_replay(self) -> Json:
@@ -230,7 +241,7 @@ class RunReconciler:
         is_interim = self.at_interim_question
         for missed in self._statuses.missed_statuses(task):
             outcomes += self._status(self._status_event(missed))
-        for event in artifact_differences(task, self._artifact_state):
+        for event in artifact_differences({**task, "artifacts": self._artifacts_of(task)}, self._artifact_state):
             outcomes += self._artifact(event)
         status = task.get("status") or {}
         if (replay := self._statuses.unconfirmed_replay(status)) is not None:
@@ -255,7 +266,7 @@ class RunReconciler:
         """Shows the artifacts that the agent's Task has at the end of a turn and that its stream did not carry."""
         _require_loaded(self.shown)
         produced = self.shown.artifacts if self._artifacts is None else self._artifacts.artifacts
-        artifacts = unstreamed(task.get("artifacts") or (), produced.values())
+        artifacts = unstreamed(self._artifacts_of(task), produced.values())
         outcomes: list[Outcome] = []
         for event in artifact_differences({**task, "artifacts": artifacts}, self._artifact_state):
             event["artifactUpdate"]["lastChunk"] = True
@@ -431,6 +442,10 @@ class RunReconciler:
             return False
         last = history[-1].get("messageId") or ""
         return any(each["message"].get("messageId") == last for each in self.shown.inputs)
+
+    def _artifacts_of(self, task: Json) -> list[Json]:
+        artifacts = task.get("artifacts") or []
+        return artifacts if self._artifacts is None else [*map(self._artifacts.with_skipped_text, artifacts)]
 
     def _artifact_state(self, artifact: Json) -> ArtifactState:
         agent = artifact.get("artifactId") or ""

@@ -221,6 +221,11 @@ def aborted(commands: Sequence[Command]) -> list[Any]:
     return ["OK", *["QUEUED"] * (len(commands) - 2), None]
 
 
+def only_counts(commands: Sequence[Command]) -> bool:
+    """Returns whether commands only add to numbers, as a spent credit does. That is never bookkeeping."""
+    return all(re.fullmatch("[HZ]?(?:INCR|DECR).*|MULTI|EXEC", name_of(command)) for command in commands)
+
+
 # --- messages ---------------------------------------------------------------------------------------------------
 
 

@@ -124,7 +124,7 @@ class RedisCall(FunctionCall):
 
     async def _judge(self, call: Call) -> tuple[Json, bool]:
         """See ``StepDrivers.judge_write``. A job for the agent's own queue is bookkeeping."""
-        if not call.effect.guarded:
+        if not call.effect.guarded or redis.only_counts(self._asked["commands"]):
             return {}, False
         texts: dict[str, list[str]] = {}
         for command, keys in zip(self._asked["commands"], self._keys, strict=True):
@@ -211,7 +211,7 @@ class RedisCall(FunctionCall):
             with suppress(ValueError, KeyError):  # it has no keys, or is encrypted with a key that is not here
                 outcome = object_at(json.loads(content_of(await step.journal.read(effect.answer_at))))
                 places = {place_of(target, digest(str(key))) for key, _ in outcome["keys"]}
-                if not (effect.call in history.dropped and places <= books):
+                if not (history.resumes and places <= books):
                     writes[effect] = outcome
         self._server.writes = writes
         self._server.last_write = next((last for last in effects[::-1] if last.call not in history.dropped), None)

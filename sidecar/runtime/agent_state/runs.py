@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 from uuid import uuid4
 
+from bridge.a2a.reconciliation.narration import Said
 from bridge.a2a.task.journal_fold import message_of
 from bridge.calls.identity.attribution import REHEARSAL, run_token
 from bridge.calls.identity.keys import Call
@@ -161,6 +162,10 @@ class ResumePlanner(Protocol):
 
     async def has_loops(self, task: str) -> bool:
         """Returns whether a later request can be searched for a task's answer."""
+        ...
+
+    async def answers(self, task: str) -> list[Said]:
+        """Returns the texts of the answers in a task's tool loops, in order."""
         ...
 
     async def untraced_tools(self, task: str, *, is_open: bool) -> set[str]:

@@ -47,6 +47,9 @@ class ConversationSplices:
         if handoff.attempts > 1 and self._resumes is not None and not await self._resumes.plan(self._journal):
             return False
         calls = handoff.calls
+        if self._resumes and calls and "skipped" in (calls.resumed or {}) and relay.run.shown.artifacts:
+            await self._journal.written()
+            relay.run.narrations.answers = await self._resumes.answers(handoff.task_id)
         skips_all = calls is not None and calls.resumed is not None and "repeats" not in calls.resumed
         if not skips_all or (calls is not None and calls.has_command):
             relay.note_local_changes()

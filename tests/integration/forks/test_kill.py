@@ -327,12 +327,12 @@ async def test_the_agent_is_killed_while_it_waits_for_an_answer(project):
     assert (status, rows, "the pause before turn 2" in out) == (0, ["0 0 0 same"] * 2, True), out
 
 
-async def test_a_kill_between_turns_shows_a_lost_conversation_that_the_recorded_answers_hide(project):
+async def test_a_kill_between_turns_gives_the_model_a_conversation_that_cannot_be_replayed(project):
     await project.task("One.", {"contextId": "lost"}, brief=1)
     task = await project.task("Two.", {"contextId": "lost"}, brief=1, remembers=1)
     project.edit(brief=1, remembers=1, writes="state")
     status, rows, out = await killed(project, task, "--kills", "2")
-    assert (status, rows[0], "has 1 messages instead of 5" in out) == (1, "0 0 0 differs", True), out
+    assert (status, rows[0], "which is not recorded" in out) == (1, "0 0 0 same", True), out
 
 
 @matrix

@@ -228,6 +228,32 @@ async def test_a_tool_loop_resumes_if_only_its_bookkeeping_is_lost(agent, server
     assert (payments(shop), server("LLEN", "history"), len(model.log)) == (["cart", "history"], "2", 3)
 
 
+CLOSING = """
+    messages = [{"role": "user", "content": "pay"}]
+    while True:
+        answer = json.loads(post(MODEL, {"model": "m", "messages": messages, "tools": [TOOL]}))
+        messages.append(message := answer["choices"][0]["message"])
+        r.hset("session", "messages", json.dumps(messages))
+        if not message.get("tool_calls"): break
+        (DIRECTORY / "note.txt").write_text("unrecorded")
+        messages.append({"role": "tool", "tool_call_id": message["tool_calls"][0]["id"], "content": "ok"})
+    r.hincrby("session", "credits", -1); r.lpush("outbox", message["content"])
+    hold()
+"""
+
+
+async def test_a_resume_repeats_no_count_in_its_history_and_no_mail_with_the_answer(local, server, shop):
+    await (agent := Agent("python", local, server, shop)).start()
+    done = Reply("Your order is paid")
+    with Provider(lambda asked: done if asked.results else Reply(calls=[Call("pay", {})])) as model:
+        code = agent.with_names({"python": CLOSING}, MODEL=f"{model.url}/v1/chat/completions", TOOL=TOOL)
+        tasks = {"order": agent.run("order", code, code)}
+        await local.holding(*tasks.values())
+        await local.kill_agent(*tasks.values())
+        assert await agent.ends(tasks) == {"order": "completed"}
+    assert (server("HGET", "session", "credits"), server("LLEN", "outbox")) == ("-1", "1")
+
+
 SKIPPING = """
     messages = [{"role": "user", "content": "pay"}]
     r.set(CASE, "empty")

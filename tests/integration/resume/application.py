@@ -266,6 +266,13 @@ def turn(context, message):  # noqa: C901
         save(context, answer)
         return said
     said = workflow(context) if "workflow" in TRAITS else loop(context, [*histories[context]])
+    if "outbox" in TRAITS or "other outbox" in TRAITS:
+        sql(
+            "INSERT INTO orders VALUES (?, ?)",
+            str(uuid.uuid4()),
+            said + "!" * (IS_RESTARTED and "other outbox" in TRAITS),
+        )
+        hold()
     if "mails after" in TRAITS:
         use(context, "mail", "receipt!")
     if "jobs" in TRAITS:

@@ -204,3 +204,10 @@ async def test_a_cart_whose_tool_has_written_a_file_is_not_checked_out_empty(sho
         shop.kills = [2]
     await shop.in_review(await shop.open("do checkout:now" if between_turns else "do add:tea checkout:now"))
     assert shop.payments == []
+
+
+@pytest.mark.parametrize(("trait", "count"), [("outbox", 1), ("other outbox", 2)])
+async def test_a_row_with_the_last_answer_is_written_again_only_if_it_differs(shop, trait, count):
+    await shop.begin("sqlite", trait)
+    task = await shop.answer(await shop.kill_in_tool("do mail:ann pay:5"))
+    assert (said(task), rows(shop, "SELECT count(*) FROM orders")) == ("Turn 1 is done: mail ann, pay 5", [count])

@@ -425,6 +425,7 @@ def test_a_run_that_gets_only_the_last_answer_repeats_no_earlier_turn():
         (["add_to_cart"], ["connection"], False),
         (["add_to_cart"], ["cart file"], False),
         (["add_note"], ["file"], False),
+        (["edit", "mail"], ["connection", "snapshot"], False),
         (["mail", "mail"], ["connection"], False),
         (["find_customer", "list_orders"], ["connection"], False),
         (["edit", "read"], ["file"], False),
@@ -438,6 +439,7 @@ def test_a_skipped_round_with_a_tool_that_has_left_no_trace_needs_a_review_once(
         "effect": journal.step,
         "file": lambda: journal.use("/data/ledger", "wrote"),
         "cart file": lambda: journal.use("/data/carts.json", "wrote"),
+        "snapshot": lambda: journal.note("files", changes=[["a.py"]]),
         "books": lambda: write(journal, MESSAGES),
     }
     calls = journal.loop(called(*tools), None, work={0: lambda: [leave[trace]() for trace in traces]})
@@ -466,3 +468,32 @@ def test_code_after_a_loop_may_replace_a_private_file_again(last, verb, path, ha
     journal = Journal()
     journal.loop(called("add"), last, work={1: lambda: journal.use(path, verb)})
     assert bool(journal.plan(["/srv/.app/chat/history"]).review) == has_review
+
+
+def test_a_write_that_only_follows_the_last_answer_is_replayed_if_it_is_made_again():
+    journal, at, outbox = Journal(), {}, "sql:/app.db#outbox"
+    write(journal, MESSAGES)
+    work = {0: journal.use, 1: lambda: at.update(saved=write(journal, MESSAGES), sent=write(journal, outbox))}
+    journal.loop(called("mail"), said("Your order is on its way."), work=work)
+    plan = journal.plan([MESSAGES, outbox])
+    assert (at["saved"] in plan.dropped, at["sent"] in plan.dropped, plan.waived) == (True, False, [at["sent"]])
+
+
+@pytest.mark.parametrize(
+    ("statements", "expected"),
+    [
+        (["BEGIN", "UPDATE users SET credits = credits - ? WHERE id = ?"], True),
+        (['update "users" set "credits"=("users"."credits" + $1)'], True),
+        (["UPDATE users SET turns = turns + 1", "INSERT INTO messages VALUES (?)"], False),
+        (["UPDATE users SET turns = turns + 1, answer = ?"], False),
+        (["UPDATE users SET credits = ?"], False),
+        (["CREATE TABLE users (credits)"], False),
+    ],
+)
+def test_a_change_of_a_count_alone_is_no_bookkeeping(statements, expected):
+    assert bookkeeping.only_counts(statements) == expected
+
+
+def test_a_file_is_bookkeeping_if_its_temporary_copy_has_shown_that():
+    paths = ("/data/titles.json", "/data/orders.json")
+    assert [bookkeeping.covers_file({"/data/titles.json.tmp"}, path) for path in paths] == [True, False]

@@ -274,3 +274,10 @@ def test_an_objection_holds_only_the_next_live_effect():
     task.resolve("not_done")
     task.facts = {"objection": redis.MOVED}
     assert [task.make(each) for each in (effect("shop/a"), read("b"), effect("shop/c"))][2] == "Send"
+
+
+@pytest.mark.parametrize(
+    ("names", "expected"), [(["hincrby"], True), (["MULTI", "DECR", "EXEC"], True), (["INCR", "RPUSH"], False)]
+)
+def test_a_change_of_a_count_alone_is_no_bookkeeping(names, expected):
+    assert redis.only_counts([[name, "key"] for name in names]) == expected
