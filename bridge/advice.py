@@ -534,6 +534,15 @@ CASES: Final[Mapping[str, Case]] = {
         "Keep the agent's files on a volume that every host has, or in --workspace.",
         subject="the task, whose files are missing",
     ),
+    "unrecorded/undone": Case(
+        MAY_RUN,
+        "The restarted agent has repaired the task's job, and {use}, as the task had done before. If that was a "
+        "refund, the task's work would be free, because a resume does not make its change again.",
+        "Look at that number. If the task's change has been undone, make it again.",
+        (Choice("resolve", "The number has the task's change", _RESUME),),
+        "Have start-up code refund a job only if the task has ended.",
+        subject="the task, whose change may have been undone",
+    ),
     "unrecorded/memory": Case(
         MAY_RUN,
         "A resume must skip a finished round, because the agent {use} there. That round may also have left "

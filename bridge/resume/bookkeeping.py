@@ -8,7 +8,7 @@ A ``books`` entry names such ``places``. It also says which other written files 
 ``background``, code that may work for any task has written to those places, unrecorded. ``own_writes`` are the
 tables that code without a run has written to in this round. ``stores`` are the unrecorded databases to which
 the agent has a connection at its first model call. The intent of a write to a database has its ``places``, those
-that it ``inserts`` into, and ``is_books`` if all are known to be bookkeeping.
+that it ``inserts`` into, its ``counters``, and ``is_books`` if all are known to be bookkeeping.
 """
 
 from __future__ import annotations
@@ -39,7 +39,8 @@ _DATABASE_CLIENT: Final = re.compile(
     r"(?i)sql|postgres|pg8000|mongo|^motor$|maria|tedious|oracle|cassandra|neo4j|memcache|redis|valkey|db$"
 )
 _WRITES: Final = re.compile(r"(?i)\b(?:insert|update|delete|replace|merge)\b")
-_COUNTS: Final = re.compile(r"""(?i)\s*update\s+\S+\s+set\s+["`]?(\w+)["`]?\s*=[\s(]*\S*?\1["`]?\s*[-+][^,]*""")
+_ADDITION: Final = r"""["`]?\b(\w+)["`]?\s*=[\s(]*\S{0,99}?\1["`]?\s*[-+]"""
+_COUNTS: Final = re.compile(rf"(?i)\s*update\s+\S+\s+set\s+{_ADDITION}[^,]*")
 _INSERTS: Final = re.compile(r"(?i)\s*insert\b")
 
 
@@ -95,6 +96,12 @@ def only_counts(statements: Sequence[str]) -> bool:
     """Returns whether a transaction only adds to numbers, as a spent credit does. That is never bookkeeping."""
     writes = [statement for statement in statements if _WRITES.search(statement)]
     return bool(writes) and all(map(_COUNTS.fullmatch, writes))
+
+
+def counters(updates: Mapping[str, str]) -> list[str]:
+    """Returns the columns, as ``PLACE.COLUMN``, to which some statements add. They are given by place."""
+    found = ((place, re.findall(_ADDITION, text.lower())) for place, text in updates.items())
+    return sorted({f"{place}.{column}" for place, columns in found for column in columns})
 
 
 def inserted_by(target: str, tables: Sequence[str], statements: Sequence[str]) -> list[str]:

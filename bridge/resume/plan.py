@@ -127,6 +127,7 @@ class _Step:
     is_effect: bool
     places: Sequence[str] = ()
     inserts: Sequence[str] = ()
+    counters: Sequence[str] = ()
     origin: str = ""
     is_settled: bool = False
     can_be_looked_up: bool = False  # as a commit to Postgres can
@@ -214,7 +215,8 @@ class TaskWork:
         phase, call = body["phase"], body["call"]
         if phase in (CallPhase.INTENT, CallPhase.HELD):
             is_effect = body.get("effect") in ("once", "idempotent")
-            members = {name: body[name] for name in ("places", "inserts", "origin", "sets_up") if name in body}
+            names = body.keys() & {"places", "inserts", "counters", "origin", "sets_up"}
+            members = {name: body[name] for name in names}
             self._steps[call] = _Step(body["target"], body.get("kind", ""), is_effect, **members)
             self._steps[call].is_settled = phase == CallPhase.HELD
             self._steps[call].can_be_looked_up = body.get("effect") == "idempotent"
@@ -315,7 +317,7 @@ class TaskWork:
         Args:
             task: the loops of the same journal.
             places: from ``books``.
-            own_writes: the places that the agent's new process has changed without a task.
+            own_writes: the places and counters that the agent's new process has changed without a task.
             is_checked: the system check has watched the runs, and has seen a native driver's work.
         """
         rounds, books = self._rounds(task), self.bookkeeping_steps(places)
@@ -347,6 +349,8 @@ class TaskWork:
             return Plan(review=review)
         if not (self.may_repeat or self.is_allowed(MEMORY)) and (mixed := self._mixed_uses(skipped, uses, books)):
             return Plan(review=review_of(mixed, MEMORY))
+        if undone := self._undone_counts(places, own_writes):
+            return Plan(review=review_of(undone, "undone"))
         dropped |= self._live_reads(dropped)
         sides = [loop.calls[0].call for loop in task.loops if not loop.uses_tools and has_loop]
         withheld, omitted = self._withheld(rounds, skipped, dropped, books)
@@ -488,6 +492,13 @@ class TaskWork:
             if (len(names) > 1 and lacks_traces) or (not effects and fills_cart(names, used)):
                 mixed += used
         return mixed
+
+    def _undone_counts(self, places: Collection[str], own_writes: Collection[str]) -> list[Use]:
+        """Returns the task's counters that the repair of its job has changed too, as a refund does."""
+        if self.is_allowed("undone") or not self.is_touched(places, own_writes):
+            return []
+        replayed = (step for step in self._steps.values() if not step.is_within(places))
+        return [("changed", counter) for step in replayed for counter in step.counters if counter in own_writes]
 
     def _is_cut(self, position: int, rounds: Sequence[_Round]) -> bool:
         """Whether a use would happen again: in a tool that the kill has cut, or in plain code after a loop."""

@@ -23,7 +23,7 @@ from bridge.journal import Kind
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.protection import LATE_TASK_KEY
-from bridge.resume.bookkeeping import SETTLED
+from bridge.resume.bookkeeping import SETTLED, counters
 from bridge.steps import attribution as rules
 from bridge.steps.attribution import REFUSED_KEY, Doubt, Finished, Suspect
 from sidecar.errors import AgentError, StoreError
@@ -412,10 +412,11 @@ class Attribution:
         """Notes whether the system check sees the agent's process."""
         self._agent.process.is_checked = is_checked
 
-    def note_own_write(self, place: str, verb: str) -> None:
+    def note_own_write(self, place: str, verb: str, statement: str) -> None:
         """Adds to ``AgentProcess.own_writes``."""
         process = self._agent.process
-        process.own_writes.setdefault(place, set()).add(SETTLED if process.has_own_effect else verb)
+        for name in (place, *counters({place: statement} if verb == "update" else {})):
+            process.own_writes.setdefault(name, set()).add(SETTLED if process.has_own_effect else verb)
 
     def note_passed(self, address: str) -> None:
         """Notes a connection that the proxy passes on unrecorded, for the runs that no hook watches."""

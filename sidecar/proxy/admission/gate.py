@@ -115,7 +115,7 @@ class Gate:
         elif action == "changed" and report.get("verb") == "select":
             self._attribution.agent.process.note_load(as_stored(name))
         elif action == "changed":
-            self._attribution.note_own_write(name, report.get("verb", ""))
+            self._attribution.note_own_write(name, report.get("verb", ""), report.get("sample", ""))
             with suppress(CallRefused, StoreError):
                 await self._steps.note_own_write(self._attribution.runs_of(""), name, report.get("sample", ""))
         elif action == "serves" and name.isdecimal():

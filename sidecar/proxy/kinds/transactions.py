@@ -47,7 +47,7 @@ from bridge.calls.services.apis import Api
 from bridge.calls.stored.ledger import DIVERGED, GATE_FORMAT, NODE_SQLITE_FORMAT, STORES_FORMAT, CallPhase
 from bridge.journal import Kind
 from bridge.jsontext import object_at, write
-from bridge.resume.bookkeeping import inserted_by, only_counts, writes_of
+from bridge.resume.bookkeeping import counters, inserted_by, only_counts, writes_of
 from bridge.run.transitions import STALE_ROWS
 from bridge.step_kinds import StepKind
 from bridge.steps.kinds import lost_writes, transaction
@@ -500,6 +500,7 @@ class _Commit(LocalPerformer):
         writes = {} if only_counts(asked["statements"]) else writes_of(*written, asked["values"])
         judged, self._is_live = await recorder.steps.judge_write(runs, writes)
         members |= judged | ({"inserts": inserts} if judged and (inserts := inserted_by(*written)) else {})
+        members |= {"counters": added} if (added := counters(writes_of(*written, asked["statements"]))) else {}
         call = replace(call, effect=Effect.REPEATABLE) if self._is_live else call
         request = self.request(call, asked["token"], transaction.body_of(asked), self._hung_up)
         watching = spawn(self._watch(closed))

@@ -52,6 +52,7 @@ class AgentProcess:
         restarts_for: the tasks that are moving its runs away, in order to restart it.
         has_own_effect: its code without a run has had an effect while an earlier process's task was open.
         own_writes: by ``TARGET#TABLE``, the verbs, in lower case, with which its code without a run has written.
+            It also has the ``bookkeeping.counters`` of those writes.
         loaded: the tables and servers that its start-up code has read, each with a checksum of the answers.
     """
 

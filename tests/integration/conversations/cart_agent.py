@@ -75,6 +75,12 @@ def from_price_list(item):
     return price_cache[item]
 
 
+def from_menu(item):
+    if "menu" not in price_cache:
+        price_cache["menu"] = {"tea": call("/price/list")}
+    return price_cache["menu"][item]
+
+
 class Till:
     def __init__(self):
         self.carts, self.greeting = defaultdict(list), fetch("greeting")
@@ -91,6 +97,7 @@ PRICES = {
     "dict": from_dict,
     "named dict": from_named_dict,
     "price list": from_price_list,
+    "menu": from_menu,
 }
 if "alru_cache" in TRAITS:
     from async_lru import alru_cache
@@ -140,6 +147,11 @@ def turn(context, item, *words):
     if item == "stock":
         return str(stock["tea"])
     cart.append(next((PRICES[trait] for trait in TRAITS if trait in PRICES), fetch)(item))
+    if "dies" in words:
+        call("/reserve", {"item": item})
+        with (DIRECTORY / "notes.log").open() as notes:
+            if len(notes.readlines()) == 1:
+                os.kill(os.getpid(), 9)
     if "write" in words:
         (DIRECTORY / "last-order").write_text(item)
     if "late" in words:

@@ -23,7 +23,7 @@ from tests.matrix import matrix
 AGENT = Path(__file__).with_name("cart_agent.py")
 NODE_PACKAGES = Path(__file__).parents[2] / "generator" / "node_packages"
 IN_LIBRARIES = ("alru_cache", "cachetools", "redis")
-CACHES = ("functools", "dict", "named dict", "price list", "database", *IN_LIBRARIES, "none")
+CACHES = ("functools", "dict", "named dict", "price list", "menu", "database", *IN_LIBRARIES, "none")
 NODE_CACHES = ("map", "promise", "catalog", "redis", "none")
 or_control = pytest.mark.parametrize("kills", matrix([True, False]), ids=["kill", "control"])
 
@@ -165,6 +165,15 @@ async def test_a_new_customer_does_not_pay_a_restored_price(store, request, cach
     await store.tell("tea", "new")
     assert said(await store.tell("checkout", "new")) == "paid 25"
     assert said(await store.tell("checkout")) == "paid 15"
+
+
+@pytest.mark.parametrize("cache", matrix(["named dict", "functools", "price list", "menu"]))
+async def test_a_new_customer_does_not_pay_the_price_of_an_interrupted_task(store, cache):
+    await store.open(cache)
+    assert said(await store.tell("tea dies")) == "tea costs 10"
+    assert len(store.sidecar.notes("start")) == 2
+    store.price = 20
+    assert said(await store.tell("tea", "new")) == "tea costs 20"
 
 
 @pytest.mark.matrix

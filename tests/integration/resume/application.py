@@ -115,6 +115,9 @@ def load():  # noqa: C901
         sql("UPDATE orders SET item = 'check'")
     if "registers" in TRAITS:
         post(SETTINGS["shop"] + "/agents", {"what": "registered"})
+    if "refunds" in TRAITS:
+        for _ in sql("SELECT id FROM jobs WHERE status = 'running'"):
+            sql("UPDATE credits SET n = n + 1")
     if "fails jobs" in TRAITS:
         sql("UPDATE jobs SET status = 'failed' WHERE status = 'running'")
     for job, context in (
@@ -217,6 +220,14 @@ def loop(context, items, tools=TOOLS):
         save(context, results)
 
 
+def store_title(context, text):
+    with suppress(OSError):
+        title, path = ask([WIRE().user(text)], [], "Write a title.")[1], DATA / f"{context}.title"
+        path.with_suffix(".tmp").write_text(json.dumps({"title": title}))
+        path.with_suffix(".tmp").replace(path)
+        note("title")
+
+
 def workflow(context):
     """Plain code uses the message's tool between two calls that offer none."""
     items = [*histories[context]]
@@ -259,6 +270,8 @@ def turn(context, message):  # noqa: C901
         return "done"
     if "title" in TRAITS:
         threading.Thread(target=ask, args=[[WIRE().user(text)], [], "Write a title."]).start()
+    if "stored title" in TRAITS:
+        threading.Thread(target=store_title, args=[context, text]).start()
     context = "all" if "shared" in TRAITS else context
     save(context, [WIRE().user(text)])
     if "chat" in TRAITS:

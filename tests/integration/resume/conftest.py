@@ -28,7 +28,7 @@ APPLICATION = Path(__file__).with_name("application.py")
 def decide(transcript):
     """A message ``do TOOL:WHAT ...`` orders calls; ``&`` joins parallel ones. The answer lists all results."""
     if not transcript.tools:
-        return Reply("A title")
+        return Reply("A title for the order")
     messages = transcript.messages
     turns = [at for at, each in enumerate(messages) if each.role == "user" and each.text.startswith("do ")]
     rounds = messages[turns[-1]].text.split("\n")[0].split()[1:]

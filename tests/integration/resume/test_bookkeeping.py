@@ -211,3 +211,21 @@ async def test_a_row_with_the_last_answer_is_written_again_only_if_it_differs(sh
     await shop.begin("sqlite", trait)
     task = await shop.answer(await shop.kill_in_tool("do mail:ann pay:5"))
     assert (said(task), rows(shop, "SELECT count(*) FROM orders")) == ("Turn 1 is done: mail ann, pay 5", [count])
+
+
+async def test_a_credit_that_start_up_code_has_refunded_needs_a_review(shop):
+    await shop.begin("jobs", "fails jobs", "credits", "refunds")
+    shop.kills = [2]
+    task = await shop.open("do pay:5 pay:6")
+    assert ((await shop.in_review(task))["cause"], shop.payments) == ("undone", ["5"])
+    await shop.allow(task)
+    assert said(await shop.answer(task)) == "Turn 1 is done: pay 5, pay 6"
+    assert (rows(shop, "SELECT n FROM credits"), shop.payments) == ([10], ["5", "6"])
+
+
+@pytest.mark.parametrize("kills", matrix([[2, 4], [1, 3], [1, 2], [2, 3]]), ids=str)
+async def test_a_title_that_is_stored_in_the_background_needs_no_review_after_two_kills(shop, kills):
+    await shop.begin("jsonl", "stored title", api="anthropic")
+    shop.kills = kills
+    assert await shop.say("do mail:ann pay:5 mail:bob") == "Turn 1 is done: mail ann, pay 5, mail bob"
+    assert (shop.mails, shop.payments, len(shop.calls)) == (["ann", "bob"], ["5"], 4)

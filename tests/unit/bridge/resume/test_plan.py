@@ -497,3 +497,24 @@ def test_a_change_of_a_count_alone_is_no_bookkeeping(statements, expected):
 def test_a_file_is_bookkeeping_if_its_temporary_copy_has_shown_that():
     paths = ("/data/titles.json", "/data/orders.json")
     assert [bookkeeping.covers_file({"/data/titles.json.tmp"}, path) for path in paths] == [True, False]
+
+
+def test_the_columns_to_which_statements_add_are_counters():
+    updates = {
+        "db#users": 'UPDATE users SET name = ?, "Credits"=(users."Credits" - 1)',
+        "db#jobs": "SET n = 1 + 1",
+    }
+    assert bookkeeping.counters(updates) == ["db#users.credits"]
+
+
+def test_a_count_that_the_repair_of_a_job_has_changed_too_needs_a_review_once():
+    journal, credits_left = Journal(), "sql:/app.db#users.credits"
+    write(journal, MESSAGES), write(journal, counters=[credits_left])
+    journal.loop(called("mail"), None, work={0: journal.use})
+    assert journal.plan([MESSAGES], [credits_left]).review is None
+    assert journal.plan([MESSAGES], [MESSAGES, "sql:/app.db#users.failures"]).review is None
+    plan = journal.plan([MESSAGES], [MESSAGES, credits_left])
+    assert (plan.review["cause"], plan.review["places"]) == ("undone", [credits_left])
+    journal.add(Kind.CALL, **plan.entry(2))
+    journal.add(Kind.RESOLVED)
+    assert journal.plan([MESSAGES], [MESSAGES, credits_left]).review is None

@@ -21,12 +21,15 @@ def note_read(run: Any, request: str) -> None:
     with _harmless:
         while frame is not None:
             if askers.of(frame)[:2] == (frame, askers.AGENT):
-                _note_function(frame, request if run.is_rehearsal else "")
+                _note_function(frame, request, run.is_rehearsal)
             frame = frame.f_back
 
 
-def _note_function(frame: Any, request: str) -> None:
-    """A cache is the function's decorator, or a dict in which it maps what the request names to a value."""
+def _note_function(frame: Any, request: str, is_rehearsal: bool) -> None:
+    """A cache is the function's decorator, or a dict in which it maps what the request names to a value.
+
+    An interrupted task may still need its dicts, so for it only one that is named as a cache counts.
+    """
     code, variables = frame.f_code, locals_of(frame)
     owner = variables.get("self")
     visible = {**frame.f_globals, **vars(type(owner)), **getattr(owner, "__dict__", {})}
@@ -34,18 +37,29 @@ def _note_function(frame: Any, request: str) -> None:
     if callable(cached) and hasattr(cached, "cache_clear"):
         note_entry(id(cached), lambda: _holds_only_data(cached, owner) and cached.cache_clear(), frame)
     keys = [value for value in variables.values() if type(value) is str and value and value in request]
+    constants = [value for value in code.co_consts if type(value) is str]
     is_unary = code.co_argcount - (owner is not None) == 1
     for name in code.co_names:
-        if isinstance(table := visible.get(name), dict) and (is_unary or "cache" in name.lower()):
+        table, is_named = visible.get(name), "cache" in name.lower()
+        if isinstance(table, dict) and (is_named or (is_unary and is_rehearsal)):
+            for key in (key for key in constants if is_named and key not in table):
+                note_entry((id(table), key), partial(_remove_numbers, table, key), frame)
             for key in (key for key in keys if key not in table):
-                note_entry((id(table), key), partial(_remove, table, key, "cache" in name.lower()), frame)
-            if request and not table and "cache" in name.lower():
+                note_entry((id(table), key), partial(_remove, table, key, is_named), frame)
+            if is_named and not table:
                 note_entry(id(table), partial(_clear_numbers, table), frame)
 
 
 def _remove(table: "dict[str, object]", key: str, is_named_cache: bool) -> None:
     """Another dict's value may be a conversation's state, unless it is a plain number."""
     if is_named_cache or _is_number(table.get(key)):
+        table.pop(key, None)
+
+
+def _remove_numbers(table: "dict[str, object]", key: str) -> None:
+    """A fixed key may have a price or a price list. Any other value may hold the conversations' state."""
+    value = table.get(key)
+    if all(map(_is_number, [*value.values()] if isinstance(value, dict) else [value])):
         table.pop(key, None)
 
 
