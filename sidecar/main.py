@@ -542,10 +542,7 @@ class Sidecar:
         requirement, parsed = self.requirement, parse(card) if card else None
         if parsed is not None and parsed != self.link.card:  # its sidecar has declared before it stored the card
             await requirement.refresh(requery_peers=self.link.card is None)
-        unsure = parsed is not None and not (requirement.is_declared or self.config.auth.by_sidecar)
-        return GroupView(
-            parsed, urldefrag(url).url, problem, requirement.note_authenticating_sidecar if unsure else None
-        )
+        return GroupView(parsed, urldefrag(url).url, problem)
 
     def _requirement_keys(self) -> tuple[bytes, ...]:
         """Returns the keys of proofs. Peers without a secret are on one host, and trust each other."""

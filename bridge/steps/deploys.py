@@ -5,7 +5,7 @@ instructions, and a digest of the ``instructions``. A recording of another versi
 key, but only up to the task's last effect or question. The first such call beyond that goes to the model, and its
 intent lists the ``outdated`` recordings, which no run is given any more.
 
-Release 0.4.0 knows no made-up values. If it may take the task over, ``key`` has them, and ``renamed`` does not.
+Release 0.6.0 stored that key as ``renamed`` if the call had made-up values.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from typing import Final
 from bridge.calls.identity import instructions
 from bridge.calls.identity.fresh import masked
 from bridge.calls.identity.keys import Call, key_without_fresh, recorded_keys
-from bridge.calls.stored.storage import needs_renaming
 from bridge.canonical import canonical_digest
 from bridge.jsontext import Json
 from bridge.steps.history import History
@@ -40,14 +39,6 @@ def _digest(value: object) -> str:
 
 def _bare(call: Call) -> Call:
     return replace(call, content=call.content | {"body": instructions.split(call.content["body"])[0]})
-
-
-def with_older_key(intent: Json, call: Call) -> Json:
-    """Returns a call's intent with the ``key`` that release 0.4.0 would look for."""
-    if "deploy" not in intent or call.unrenamed is None or needs_renaming(call, intent):
-        return intent
-    keys = {"key": key_without_fresh(_bare(call.unrenamed)), "renamed": intent["deploy"]["key"]}
-    return intent | {"deploy": intent["deploy"] | keys}
 
 
 class Deploys:

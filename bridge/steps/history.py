@@ -446,8 +446,6 @@ class History:
         is_known = found is None and may_vary and any(each.label == call.label for each in self._open.values())
         if is_known and call.keys_without is not None:
             found = self._best(call, call.keys_without(self.varying, self.starts.earlier))
-        if found is None and call.former and (former := self.find(call.former)):
-            found = former if bool(former.effect) != bool(call.effect) else None
         if found is None and call.is_retry:  # the client's time ran out just as its answer was written
             found = next((each for each in reversed(self._delivered) if each.is_for(call)), None)
         return found or (self._taken_early(call) if call.is_optional else None)

@@ -32,7 +32,6 @@ class Step(NamedTuple):
         is_retry: a client library says that it repeats the step, so the agent has not seen the earlier try.
         is_paid: it counts against the task's caps.
         is_capped: it counts against them although it is no known model call.
-        former: it stands for this step if a recording differs in being an effect; see ``Call.former``.
         reattaches: sending it again can continue an earlier try, in place of an idempotency key.
         is_optional: it is a read that a client may answer from its cache, so any run may make it or leave it out.
         has_cursor: as such, it continues an earlier answer, and only that answer's session may understand it.
@@ -70,7 +69,6 @@ class Step(NamedTuple):
     principal_keys: Sequence[str] = ()
     differences: Callable[[Json], Sequence[str]] = lambda _: ()
     is_capped: bool = False
-    former: Step | None = None
 
 
 class Outcome(Enum):

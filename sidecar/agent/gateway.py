@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iterable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import NoReturn
 
@@ -19,7 +18,7 @@ from sidecar.agent.address import AgentAddress, UnusableCard, read_card
 from sidecar.agent.client import AgentHttpClient, AgentSettings, gauges
 from sidecar.agent.endpoint import ProbeGrade, probe, undeclared_versions
 from sidecar.agent.passthrough import ProxiedResponse, forward, unavailable
-from sidecar.errors import AgentError, AgentUnavailable, StoreError
+from sidecar.errors import AgentUnavailable, StoreError
 from sidecar.ports import AgentRun, EndedRun, EndKind, Gauge, Probe, RunEnd
 from sidecar.records import Json
 from sidecar.responses import CALLER
@@ -28,7 +27,6 @@ log = logging.getLogger(__name__)
 
 POLL_S = 2.0
 POLL_MISSING_S = 0.1
-_TOKEN_REFUSED = b"the gateway's token is invalid"
 _ABSENT = "a gateway has no agent of its own"
 
 
@@ -40,14 +38,11 @@ class GroupView:
         card: the agent card that a sidecar of the group last saved, or None.
         url: the URL of a sidecar with a ready agent, or "" if there is none.
         problem: why the group cannot be determined, or "".
-        on_authenticating: if set, the sidecar is asked whether it authenticates callers, and this is called if it
-            does. Sidecars of earlier releases do not say so in the store.
     """
 
     card: Json | None
     url: str
     problem: str = ""
-    on_authenticating: Callable[[], None] | None = None
 
 
 class GroupLink:
@@ -77,7 +72,6 @@ class GroupLink:
         self._fetch_group, self._settings, self._on_change = fetch_group, settings, on_change
         self._url = ""
         self._clients: dict[str, AgentHttpClient] = {}
-        self._open_url = ""
 
     async def run_forever(self) -> None:
         """Keeps ``card`` and ``reason`` current until cancelled."""
@@ -88,8 +82,6 @@ class GroupLink:
             except StoreError:  # the store watch reports it; keep the last view
                 await asyncio.sleep(POLL_S)
                 continue
-            if view.url and view.on_authenticating is not None and await self._authenticates(view.url):
-                view.on_authenticating()
             # Keep the same card object until it changes: fronts compare by identity before rewriting it.
             changed = view.url != self._url or view.card != self.card
             if view.card is not None and view.card != self.card:
@@ -176,24 +168,8 @@ class GroupLink:
             return True
         return False if found.grade is ProbeGrade.YES else None
 
-    async def _authenticates(self, url: str) -> bool:
-        """Returns whether a sidecar examines gateways' tokens, as it does only if it authenticates callers."""
-        if url == self._open_url:
-            return False
-        with suppress(AgentError, TimeoutError):
-            async with asyncio.timeout(POLL_S):
-                response = await forward(self._http(url), "GET", "/", [(b"dhp-gateway", b"none")])
-                try:
-                    body = b"".join([each async for each in response.body]) if response.status == 401 else b""
-                finally:
-                    await response.close()
-                if _TOKEN_REFUSED in body:
-                    return True
-                self._open_url = url if response.status < 500 else ""
-        return False
-
-    def _http(self, url: str = "") -> AgentHttpClient:
-        url = url or self._url
+    def _http(self) -> AgentHttpClient:
+        url = self._url
         if url not in self._clients:
             self._clients[url] = AgentHttpClient(AgentAddress.parse(url), self._settings)
         return self._clients[url]

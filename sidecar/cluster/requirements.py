@@ -27,9 +27,6 @@ POLL_VOTER_S = 3.0
 RECHECK_S = 0.1
 """How soon a waiting exchange notices that another one has caught up."""
 
-_UNSUPPORTED = (f"does not support {PEER_REQUEST}", f"knows nothing of {PEER_REQUEST}")
-"""The errors with which the earlier releases answer."""
-
 
 class RequirementExchange:
     """Exchanges declarations with the connected peers.
@@ -91,9 +88,8 @@ class RequirementExchange:
         try:
             self._add(await link.call(PEER_REQUEST, msgspec.msgpack.encode(sent), REPLY_S))
         except PeerUnavailable as error:
-            if not error.message.endswith(_UNSUPPORTED):
-                log.debug("could not exchange requirements with %s; will retry: %s", link.name, error)
-                return
+            log.debug("could not exchange requirements with %s; will retry: %s", link.name, error)
+            return
         self._sent[session] = sent.union(self._sent.get(session, ()))  # an older exchange may end later
 
     def _add(self, payload: bytes) -> None:

@@ -24,11 +24,9 @@ from sidecar.ops.inspect import CommandOutput
 from sidecar.ops.orders import (
     CONSOLE,
     DRAIN,
-    INHERITING_RETRY,
     JSON,
     NONCE,
     PROOF,
-    TASKS,
     parse_json_object,
     signature,
     ticket,
@@ -52,20 +50,6 @@ def send_order(config: Config, path: str, order: Mapping[str, Any], *, local: bo
     body = orjson.dumps({**order, "by": current_operator()})
     _, status, payload = control_request(config, "POST", path, body, local=local)
     return status, payload
-
-
-def send_task_order(
-    config: Config, order: Mapping[str, Any], *, may_have_effects: bool = True, local: bool = True
-) -> tuple[int, Json]:
-    """Like ``send_order``. A retry is kept from a sidecar that would repeat the task's effects."""
-    if order["action"] != "retry" or not may_have_effects:
-        return send_order(config, TASKS, order, local=local)
-    status, answer = send_order(config, TASKS, {**order, "action": INHERITING_RETRY}, local=local)
-    if answer.get("code") == "malformed":
-        detail = f"task {order['task']}: that sidecar is of an older release, whose retry repeats a task's effects"
-        hint = "upgrade it, or give the --control-port of a newer one"
-        answer = {"code": "older_sidecar", "detail": detail, "hint": hint, "changed": False}
-    return status, answer
 
 
 def report_failed_order(screen: CommandOutput, status: int, report: Json) -> None:

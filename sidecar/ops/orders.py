@@ -37,8 +37,6 @@ FROM_AGENT = "from_agent"
 ASK_AN_OPERATOR = "an operator must do this, from a terminal or a browser that no agent has started"
 MEMBER_ACTIONS = ("add", "remove", "plan", "force")
 TASK_ACTIONS = ("resolve", "accept", "retry", "discard", "cancel", "fail", "release", "move", "erase", "fork")
-INHERITING_RETRY = "inheriting_retry"
-"""A name for ``retry`` that release 0.3.0 refuses, because its retry would repeat the task's effects."""
 BY_MAX = 200
 _STATUS = {
     "not_reached": HTTPStatus.UNPROCESSABLE_ENTITY, "not_a_member": HTTPStatus.NOT_FOUND,
@@ -127,7 +125,6 @@ def task_order(body: bytes) -> TaskOrder | Answer:
     fields = parse_json_object(body)
     values = [fields.get(name, "") for name in ("action", "task", "by", "why", "to", "step")]
     action, task, by, reason, to, step = values
-    action = "retry" if action == INHERITING_RETRY else action
     done, not_done, force = fields.get("done", {}), fields.get("not_done", []), fields.get("force", False)
     texts = all(isinstance(each, str) for each in values) and len(reason) <= REASON_MAX
     effects = isinstance(done, dict) and isinstance(not_done, list) and all(isinstance(e, str) for e in not_done)

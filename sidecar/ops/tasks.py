@@ -21,7 +21,7 @@ from bridge.consensus.placement import MEMBERS
 from bridge.consensus.tombstone import Tombstone
 from bridge.errors import BridgeError
 from bridge.forks.copies import FORK
-from bridge.journal import TERMINAL, Entry, Kind, tip_of
+from bridge.journal import TERMINAL, Entry, tip_of
 from bridge.lifecycle.deadletter import dead_letter_info, settled_by
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.states import FINAL, State
@@ -32,10 +32,11 @@ from sidecar.errors import ConfigError, ErasurePending, OrderRefused, StoreCorru
 from sidecar.ops import inspect
 from sidecar.ops.answers import order_of
 from sidecar.ops.calls import print_questioned
-from sidecar.ops.client import current_operator, report_failed_order, send_task_order
+from sidecar.ops.client import current_operator, report_failed_order, send_order
 from sidecar.ops.helptext import LOCAL_TOOLS
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput, JournalReader
 from sidecar.ops.listing import warn_if_partial
+from sidecar.ops.orders import TASKS
 from sidecar.ops.readonly import open_journals
 from sidecar.ops.reviews import CONTROL_OPTIONS, advice_lines, command_arguments, open_review
 from sidecar.ops.summary import show_summary
@@ -100,8 +101,7 @@ def run_task_command(screen: CommandOutput, config: Config, args: argparse.Names
         )
     else:
         order = {"action": action, "task": task, **details}
-        has_steps = not is_worker_journal(entries) and any(each.kind in (Kind.CALL, Kind.STEP) for each in entries)
-        status = _answer(screen, task, *send_task_order(config, order, may_have_effects=has_steps), action)
+        status = _answer(screen, task, *send_order(config, TASKS, order), action)
     if action == "resolve" and status == OK and not screen.json:
         _print_consequences(screen, review, details.get("done", {}) | details.get("responses", {}))
     if action == "erase" and status == OK and config.store.remote and not screen.json:

@@ -13,7 +13,6 @@ from bridge.calls.services.children import Progress
 from bridge.calls.spend import Spend, unmetered
 from bridge.calls.stored.deltas import Text
 from bridge.calls.stored.ledger import (
-    BRANCH_FORMAT,
     FORMAT,
     FORMAT_ENTRY,
     GATE_FORMAT,
@@ -23,7 +22,7 @@ from bridge.calls.stored.ledger import (
     step_of,
 )
 from bridge.calls.stored.requests import StoredRequest, StoredRequests
-from bridge.calls.stored.storage import PRIVATE, needs_format_2, needs_renaming
+from bridge.calls.stored.storage import PRIVATE, needs_format_2
 from bridge.journal import Draft, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.push import Outbox, children_body
@@ -258,10 +257,8 @@ class CallJournal:
         position = self.append(intent)
         if "child" in intent:
             self.run.owner.on_children()
-        if "transaction" in intent or needs_renaming(call, intent):
+        if "transaction" in intent:
             position = self.require_format(GATE_FORMAT) or position
-        if call.with_branch is not None or (call.former is not None and call.effect):
-            position = self.require_format(BRANCH_FORMAT) or position
         if number := KINDS[call.kind].format:
             return self.require_format(number) or position
         if "optional" in intent:

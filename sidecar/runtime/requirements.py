@@ -1,7 +1,7 @@
 """Holds this process to its group's requirement for authentication (``bridge.a2a.auth.requirements``).
 
 A process that lacks a required check serves no callers. An owner also checks what other processes hand it through
-the store, because a gateway of an earlier release knows nothing of requirements.
+the store, because those may lack its options.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ class GroupRequirement:
 
     @property
     def is_declared(self) -> bool:
-        """Whether the group has a requirement. Sidecars of earlier releases declare none."""
+        """Whether the group has a requirement."""
         return self._group() in self._required
 
     @property
@@ -168,10 +168,6 @@ class GroupRequirement:
         if (known := self.declarations.union(declarations)) != self.declarations:
             self.declarations, self._required, self._problems = known, rules.requirements_of(known), {}
             self._due.set()
-
-    def note_authenticating_sidecar(self) -> None:
-        """Declares for a sidecar of an earlier release that was found to authenticate callers."""
-        self.add([Declaration(self._group(), 0, (rules.BY_SIDECAR,)).encode()])
 
     def group_changed(self) -> None:
         """Causes a refresh at once."""

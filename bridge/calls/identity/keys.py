@@ -138,10 +138,6 @@ class Call:
         is_subscription: it follows the events of an A2A task.
         credentials: the names and values that ``caller_keys`` cover.
         private: the members of its body that are never stored.
-        verbatim: the same call with its volatile parts, if it has any. Releases before 0.4.0 stored its keys.
-        unrenamed: the same call with its made-up values, if it has any. Release 0.4.0 stored its keys.
-        with_branch: the same call with the branch in Claude's prompt, if any. Release 0.5.0 stored its keys.
-        former: the call as release 0.5.0 saw it, if only one of the two is an effect.
         names: those under which it may be declared.
         handles: the made-up values that the model may use, in order.
         parent: the step of the command that makes it, or 0.
@@ -169,13 +165,9 @@ class Call:
     credentials: Sequence[tuple[str, str]] = field(default=(), repr=False)
     context: CallContext = field(default_factory=CallContext, repr=False)
     private: Collection[str] = ()
-    verbatim: Call | None = field(default=None, repr=False)
     parent: int = 0
     kind: StepKind = StepKind.HTTP
-    unrenamed: Call | None = field(default=None, repr=False)
     handles: Sequence[str] = ()
-    with_branch: Call | None = field(default=None, repr=False)
-    former: Call | None = field(default=None, repr=False)
     names: Sequence[str] = field(default=(), repr=False)
 
     @property
@@ -228,12 +220,6 @@ class Call:
         named = [(name, shown[value] or identity_of(value, context.issued)) for name, value in self.credentials]
         return tuple(hmac.digest(key, ascii(named).encode(), "sha256").hex()[:32] for key in context.digest_keys)
 
-    @property
-    def forms(self) -> tuple[Call, ...]:
-        """The forms in which this call may have been recorded."""
-        earlier = self.with_branch or self.unrenamed or self.verbatim
-        return (self,) if earlier is None else (self, *earlier.forms)
-
     def differences(self, recorded: Json) -> list[str]:
         """See the function ``differences``."""
         return differences(recorded, self)
@@ -261,8 +247,8 @@ class Call:
         )
 
     def keys_without(self, earlier: Collection[str], starts: Sequence[start_values.Places] = ()) -> set[str]:
-        """Returns the ``recorded_keys`` of all its forms."""
-        return {key for each in self.forms for key in recorded_keys(each, earlier, starts)}
+        """See ``recorded_keys``."""
+        return recorded_keys(self, earlier, starts)
 
 
 _NO_CONTEXT = CallContext()
@@ -296,31 +282,17 @@ def describe(  # noqa: PLR0913
     if call.body is not None or (body := parse_leniently(data)) is None:
         return call
     lenient = described(body)
-    if lenient.api in (Api.HTTP, Api.A2A_MESSAGE):  # its bytes identify it, and the proxy must not rewrite them
-        return call
-    own_callers = lenient.caller_keys if lenient.credentials else ("", "")  # the first two are stored
-    # Release 0.3.0 took this request for an unknown POST, and its recordings have those keys.
-    return replace(
-        lenient,
-        other_keys=(*lenient.other_keys, call.key, call.masked_key),
-        header_keys=(*lenient.header_keys, *call.header_keys),
-        caller_keys=(*own_callers, *call.caller_keys),
-    )
+    # The bytes of any other request identify it, and the proxy must not rewrite them.
+    return call if lenient.api in (Api.HTTP, Api.A2A_MESSAGE) else lenient
 
 
 def _described(  # noqa: PLR0913
     target: str, method: str, path: str, headers: Mapping[str, str], data: bytes, body: object, *,
-    rules: CallRules, context: CallContext, as_before: bool = False,
+    rules: CallRules, context: CallContext,
 ) -> Call:  # fmt: skip
     content_type = headers.get("content-type", "")
     fields = multipart_fields(data, content_type) if body is None else body
-    classified = partial(classify, method, context.url or f"http://{target}{path}", headers, fields)
-    api, is_effect = classified(as_before=as_before)
-    former = None
-    if not as_before and is_effect != classified(as_before=True).effect:
-        former = _described(
-            target, method, path, headers, data, body, rules=rules, context=context, as_before=True
-        )
+    api, is_effect = classify(method, context.url or f"http://{target}{path}", headers, fields)
     bare, _, query = path.partition("?")
     child = ChildMessage.of(path, headers, body) if api is Api.HTTP and method == "POST" else None
     subscribes = subscribed_task(bare, body) is not None
@@ -380,7 +352,6 @@ def _described(  # noqa: PLR0913
         credentials=credentials,
         context=context,
         kind=kind_of_target(target) or _KINDS.get(api, StepKind.HTTP),
-        former=former if former and bool(former.effect) != is_effect else None,
         names=names,
     )
     return _with_loose_keys(call)
@@ -391,7 +362,7 @@ def describe_local(
 ) -> Call:
     """Identifies a step that is no HTTP call, as an effect. Its kind gives it a label, and may relax the effect.
 
-    Its keys are those that releases up to 0.5.0 made by treating it as a JSON request.
+    Its keys are those of a JSON request. Changing them would change the keys of stored recordings.
 
     Args:
         kind: the step's kind.
@@ -426,33 +397,19 @@ def is_declared(target: str, path: str, patterns: Sequence[str]) -> bool:
 
 def _with_loose_keys(call: Call) -> Call:
     """Returns a call whose ``masked_key`` and ``header_keys`` leave out its fresh, volatile and made-up values."""
-    form = _without_fresh(call)
     if call.api not in MODELS or call.effect:
-        return form
-    body, counted = steady_body(call.api, call.content["body"]), steady_headers(call.headers)
-    if (body, counted) != (form.content["body"], form.headers):
-        form = replace(_next_form(call, form, body, counted), verbatim=form)
+        return _without_fresh(call)
     stateless = is_stateless(call.context.url)
-    body, handles = made_up.plain_body(body, is_stateless=stateless)
-    counted = made_up.plain_headers(counted, is_stateless=stateless)
-    if (body, counted) != (form.content["body"], form.headers):
-        renamed = _next_form(call, form, body, counted)
-        form = replace(renamed, verbatim=form.verbatim, unrenamed=form, handles=handles)
-    if (bare := made_up.without_branch(body)) is body:
-        return form
-    call = replace(call, verbatim=form.verbatim, unrenamed=form.unrenamed, handles=form.handles, with_branch=form)
-    return _next_form(call, form, bare, counted)
-
-
-def _next_form(call: Call, earlier: Call, body: object, counted: Mapping[str, str]) -> Call:
-    """Returns a call with another body and other headers, which still matches the keys of its earlier form."""
-    content = call.content | {"body": body}
-    steady = _without_fresh(replace(call, content=content, masked_key=_digest(content), headers=counted))
-    return replace(
-        steady,
-        other_keys=(*steady.other_keys, earlier.masked_key, *earlier.other_keys),
-        header_keys=(*_header_keys(counted, call.fresh), *earlier.header_keys),
-    )
+    body, handles = made_up.plain_body(steady_body(call.api, call.content["body"]), is_stateless=stateless)
+    body = made_up.without_branch(body)
+    counted = made_up.plain_headers(steady_headers(call.headers), is_stateless=stateless)
+    if (body, counted) != (call.content["body"], call.headers):
+        content, header_keys = call.content | {"body": body}, _header_keys(counted, call.fresh)
+        call = replace(
+            call, content=content, masked_key=_digest(content), headers=counted, header_keys=header_keys,
+            handles=handles,
+        )  # fmt: skip
+    return _without_fresh(call)
 
 
 def _header_keys(counted: Mapping[str, str], fresh: Fresh) -> tuple[str, str]:
@@ -464,11 +421,7 @@ def _without_fresh(call: Call) -> Call:
     if not ((fresh := call.fresh).varying or fresh.ids):
         # A message has a new id in each run, and an earlier run's hook may have reported it.
         return replace(call, other_keys=(*call.other_keys, key_without_fresh(call))) if call.child else call
-    # Recordings before format 6 have no clock reading in their keys.
-    older = (
-        [key_without_fresh(replace(call, fresh=fresh._replace(replays_clocks=False)))] if _is_exact(call) else []
-    )
-    return replace(call, masked_key=key_without_fresh(call), other_keys=(call.masked_key, *older))
+    return replace(call, masked_key=key_without_fresh(call), other_keys=(call.masked_key,))
 
 
 def _is_exact(call: Call) -> bool:
@@ -692,10 +645,6 @@ def _outline(value: object, nodes: int, secrets: Sequence[str]) -> object:
 
 def differences(recorded: Json, call: Call) -> list[str]:
     """Returns the JSON paths at which a call differs from the outline of a recorded one."""
-    return min((_differing_paths(recorded, each) for each in call.forms), key=len)
-
-
-def _differing_paths(recorded: Json, call: Call) -> list[str]:
     paths = [
         path
         for name, value in call.content.items()

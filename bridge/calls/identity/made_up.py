@@ -1,4 +1,4 @@
-"""The values that an agent makes up for a model call. ``volatile`` has the values that release 0.4.0 knew.
+"""The values that an agent makes up for a model call. ``volatile`` has those that are simply left out.
 
 Ids are numbered in their order, so two calls are equal only if one is a one-to-one renaming of the other:
 

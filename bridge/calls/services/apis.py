@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from enum import StrEnum
-from functools import lru_cache, partial
+from functools import lru_cache
 from itertools import chain
 from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
@@ -78,7 +78,6 @@ class Endpoint(NamedTuple):
         methods: separated by spaces.
         unless: the options that make the request an effect, separated by spaces. Each is a header, a query
             parameter or a member of the body; ``a.b`` is a nested member, or an item of a list.
-        is_new: releases up to 0.5.0 lack the row; see ``classify``.
     """
 
     api: Api
@@ -91,7 +90,6 @@ class Endpoint(NamedTuple):
     only: str = ""
     methods: str = "POST"
     unless: str = ""
-    is_new: bool = False
 
 
 _ID = "[^/]+"
@@ -109,7 +107,6 @@ _SEARXNG_OPTIONS = (
     "|(en|dis)abled_(plugins|engines)|image_proxy|autocomplete|results_on_new_tab"
 )
 _SCRAPE_ACTS = "actions profile domainTools alexandria webhook formats.changeTracking"
-_new_read = partial(Endpoint, Api.READ, is_new=True)
 
 # fmt: off
 ENDPOINTS: Final = (
@@ -229,24 +226,26 @@ ENDPOINTS: Final = (
              header="content-type: application/x-git-upload-pack-request"),
     Endpoint(Api.READ, "langsmith: Client", "/runs/(query|stats)", header=_LANGSMITH),
     Endpoint(Api.READ, "botocore: s3", field="select-type: 2", header="authorization: AWS4-.+/s3/aws4_request.*"),
-    _new_read("Firecrawl: Scrape", r"^/v\d/scrape", "url", host=r"api\.firecrawl\.dev", unless=_SCRAPE_ACTS),
-    _new_read("Firecrawl: Scrape, self-hosted", r"^/v\d/scrape", "url formats|onlyMainContent|origin",
-              unless=_SCRAPE_ACTS),
-    _new_read("Jina: Reader, Search", host=r"(eu[.-])?[rs]\.jina\.ai",
-              unless="injectPageScript injectFrameScript"),
-    _new_read("SearXNG: Search API", r"^|^(/searx(ng)?)?/search", "q format|categories|engines|pageno|safesearch",
-              only=_SEARXNG_OPTIONS),
-    _new_read("Qdrant: Points", f"/collections/{_ID}/points", "ids",
-              only="ids|with_payload|with_vectors?|shard_key"),
-    _new_read("Qdrant: Points", f"/collections/{_ID}/(facet|points/search/matrix/(pairs|offsets))",
-              only="key|limit|filter|exact|sample|using|shard_key"),
-    _new_read("Elasticsearch: ES|QL, EQL", f"^/(_query|{_ID}/_eql/search)", "query", unless="keep_on_completion"),
-    _new_read("mem0ai: MemoryClient", r"^/v\d/memories/search", "query"),
-    _new_read("mem0ai: MemoryClient.get_all", "^/v[23]/memories", "filters", host=r"api\.mem0\.ai",
-              unless="messages"),
-    _new_read("mem0: REST server", "^/search", "query user_id|agent_id|run_id",
-              only="query|(user|agent|run)_id|filters|limit|top_k|threshold"),
-    _new_read("zep-cloud: searches",
+    Endpoint(Api.READ, "Firecrawl: Scrape", r"^/v\d/scrape", "url", host=r"api\.firecrawl\.dev",
+             unless=_SCRAPE_ACTS),
+    Endpoint(Api.READ, "Firecrawl: Scrape, self-hosted", r"^/v\d/scrape", "url formats|onlyMainContent|origin",
+             unless=_SCRAPE_ACTS),
+    Endpoint(Api.READ, "Jina: Reader, Search", host=r"(eu[.-])?[rs]\.jina\.ai",
+             unless="injectPageScript injectFrameScript"),
+    Endpoint(Api.READ, "SearXNG: Search API", r"^|^(/searx(ng)?)?/search",
+             "q format|categories|engines|pageno|safesearch", only=_SEARXNG_OPTIONS),
+    Endpoint(Api.READ, "Qdrant: Points", f"/collections/{_ID}/points", "ids",
+             only="ids|with_payload|with_vectors?|shard_key"),
+    Endpoint(Api.READ, "Qdrant: Points", f"/collections/{_ID}/(facet|points/search/matrix/(pairs|offsets))",
+             only="key|limit|filter|exact|sample|using|shard_key"),
+    Endpoint(Api.READ, "Elasticsearch: ES|QL, EQL", f"^/(_query|{_ID}/_eql/search)", "query",
+             unless="keep_on_completion"),
+    Endpoint(Api.READ, "mem0ai: MemoryClient", r"^/v\d/memories/search", "query"),
+    Endpoint(Api.READ, "mem0ai: MemoryClient.get_all", "^/v[23]/memories", "filters", host=r"api\.mem0\.ai",
+             unless="messages"),
+    Endpoint(Api.READ, "mem0: REST server", "^/search", "query user_id|agent_id|run_id",
+             only="query|(user|agent|run)_id|filters|limit|top_k|threshold"),
+    Endpoint(Api.READ, "zep-cloud: searches",
               rf"^/api/v\d/((graph|sessions(/{_ID})?)/search|graphs/{_ID}/(search/[\w-]+|context))", "query|text"),
 
     # Telemetry.
@@ -325,7 +324,7 @@ ENDPOINTS: Final = (
     Endpoint(Api.CREDENTIAL, "Azure: managed identity", "^/metadata/identity/oauth2/token", methods="GET"),
     Endpoint(Api.CREDENTIAL, "Azure: App Service identity", methods="GET", header="x-identity-header: .+"),
     Endpoint(Api.CREDENTIAL, "GitHub: Apps", r"/app/installations/\d+/access_tokens"),
-    _new_read("RFC 7662", "/introspect(ion)?", "token", only=r"token|token_type_hint|client_\w+"),
+    Endpoint(Api.READ, "RFC 7662", "/introspect(ion)?", "token", only=r"token|token_type_hint|client_\w+"),
     # The limits of a coding agent's account, which it polls or caches.
     Endpoint(Api.CREDENTIAL, "gemini-cli: CodeAssistServer", "/v1internal:(retrieveUserQuota|fetchAdminControls)"),
     Endpoint(Api.CREDENTIAL, "claude-agent-sdk: CLI", "^/api/claude_code/(settings|policy_limits)", methods="GET",
@@ -405,9 +404,7 @@ _ROWS: Final = tuple((each, re.compile(rf"(?:{each.path})/?\Z")) for each in END
 _EFFECT: Final = Classified(Api.HTTP, effect=True)
 
 
-def classify(
-    method: str, url: str, headers: Mapping[str, str], body: object, *, as_before: bool = False
-) -> Classified:
+def classify(method: str, url: str, headers: Mapping[str, str], body: object) -> Classified:
     """Returns a request's API, and whether it is an effect. Never raises, and reads no prompt's text.
 
     Args:
@@ -415,7 +412,6 @@ def classify(
         url: the absolute URL at the upstream.
         headers: by lower-case name.
         body: the parsed JSON or form, or None. A multipart form has "" for each file.
-        as_before: answer as release 0.5.0 did, whose recordings have keys that depend on the answer.
     """
     try:
         parts = urlsplit(url)
@@ -428,12 +424,12 @@ def classify(
     # A server may honour an override or ignore it, so both methods must be harmless.
     if any(each and str(each).upper() not in {method, *_SAFE_METHODS} for each in overrides):
         return _EFFECT
-    api = _protocol(request, body) or _endpoint(request, as_before=as_before)
+    api = _protocol(request, body) or _endpoint(request)
     if api is None:
-        acts = not as_before and aws.names_action(request.host, query, headers)
+        acts = aws.names_action(request.host, query, headers)
         return Classified(Api.HTTP, method not in _SAFE_METHODS or _may_mutate(request) or acts)
     if api in MODELS:
-        if not as_before and _is_hosted_agent(request):
+        if _is_hosted_agent(request):
             return Classified(api, effect=True)
         inline = [] if api is Api.OPENAI_CHAT else [*_inline_tools(request.members)]
         return Classified(api, "callback" in query or _model_acts(request.members) or not _are_harmless(inline))
@@ -470,11 +466,10 @@ def is_mcp_list(body: object) -> bool:
     return _is(_MCP_LIST_METHODS, object_at(body).get("method"))
 
 
-def _endpoint(request: _Request, *, as_before: bool) -> Api | None:
+def _endpoint(request: _Request) -> Api | None:
     if len(request.path) > _PATH_MAX:
         return None
-    rows = (row for row in _rows_at(request.host, request.path) if not (as_before and row.is_new))
-    api = next((row.api for row in rows if _fits(row, request)), None)
+    api = next((row.api for row in _rows_at(request.host, request.path) if _fits(row, request)), None)
     may_be_aws = api is None and request.method == "POST"
     return (
         Api.READ

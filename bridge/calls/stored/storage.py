@@ -54,13 +54,6 @@ def needs_format_2(call: Call, intent: Mapping[str, Any]) -> bool:
     return call.api not in MODELS and not _COMMON_HEADERS.issuperset(call.headers)
 
 
-def needs_renaming(call: Call, intent: Mapping[str, Any]) -> bool:
-    """Whether release 0.4.0, which can match a renamed call only by its exact key, would need more than that."""
-    if (old := call.unrenamed) is None:
-        return False
-    return old.masked_key != old.key or "steady_key" in intent or "frame_key" in intent
-
-
 def stored_answer(  # noqa: PLR0913
     call: Call,
     path: str,

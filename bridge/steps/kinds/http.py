@@ -24,7 +24,6 @@ def describe(call: Call) -> Step:
         keys_without=call.keys_without, parent=call.parent, kind=call.kind, text=call.text,
         path=str(next(iter(call.address), "")), principal_keys=call.principal_keys, server=call.server,
         differences=call.differences,
-        former=None if call.former is None else describe(call.former),
     )  # fmt: skip
 
 

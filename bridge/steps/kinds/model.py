@@ -41,11 +41,8 @@ def differing_locally(history: History, output: LocalOutput, call: Call) -> tupl
     known = [each for each in history.unused.values() if each.steady_key and each.run != history.run]
     if not known or history.find(step):
         return [], []
-    forms = [output.without_values(each) for each in call.forms]
-    values = forms[0][1]
-    keys = {
-        key for each, _ in forms if values for key in recorded_keys(each, history.varying, history.starts.earlier)
-    }
+    steady, values = output.without_values(call)
+    keys = recorded_keys(steady, history.varying, history.starts.earlier) if values else ()
     return [
         each
         for each in known

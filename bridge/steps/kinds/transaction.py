@@ -100,9 +100,6 @@ def identify(request: Mapping[str, Any], context: CallContext, repeatable: Colle
     # The server says whether a transaction with an id has committed, so no review is due before a re-run.
     effect = Effect.IDEMPOTENT if request["xid"] else Effect.ONCE
     effect = Effect.REPEATABLE if is_cache_database(target) or is_declared(target, repeatable) else effect
-    if older := request.get("older_values"):
-        as_before = identify({**request, "values": older, "older_values": None}, context, repeatable)
-        call = replace(call, other_keys=(*call.other_keys, as_before.masked_key))
     if replayed := request.get("replayed_keys"):  # its statements have been compared one by one
         call = replace(call, key=replayed[0], masked_key=replayed[1])
     return replace(call, label=label_of(request["summary"]), effect=effect, private=("values",))
@@ -227,14 +224,13 @@ class Statement(NamedTuple):
     """A statement that the agent is about to make.
 
     Attributes:
-        keys: its key, and any that an older hook gave it.
         words: those of its text, unless it writes.
         is_inside: a transaction is open. Otherwise it is one by itself.
     """
 
     target: str
     database: str
-    keys: Sequence[str]
+    key: str
     words: Collection[str] = ()
     is_inside: bool = False
 
@@ -343,7 +339,7 @@ class Transactions:
             found.counter = object_at(parse(body.get("text", "").encode() or b"{}")).get("counter", ())
         elif phase == CallPhase.INTENT and "transaction" in body:
             members = {**body["transaction"], "rows": _rows_in(body), "call": body["call"]}
-            members["recovered"] = body.get("recovered", "")  # 0.5.0 fails on an unknown field of a transaction
+            members["recovered"] = body.get("recovered", "")
             members["is_setup"] = "is_setup" in body
             found = self._writes[body["call"]] = Transaction(body["target"], **members, position=position)
             start = self._reads.pop(found.id, None)
@@ -421,10 +417,6 @@ class Transactions:
     def has_had(self, target: str) -> bool:
         """Returns whether an earlier run has recorded a transaction on a database."""
         return target in self._targets
-
-    def has_older(self, target: str) -> bool:
-        """Returns whether a hook from before format 10 has recorded writes to a database."""
-        return any(each.verbs is None for each, _ in self._unused_writes(target))
 
     def exported_target(self, target: str, roots: Sequence[str]) -> str:
         """Returns the recorded file for which a test's file stands, or else its own target.
@@ -571,7 +563,7 @@ class Transactions:
 
     def _stand_for(self, statement: Statement, found: Transaction, at: int) -> Transaction:
         assert found.rows is not None
-        found.rows[at] = statement.keys[0], found.rows[at][1]
+        found.rows[at] = statement.key, found.rows[at][1]
         for key in found.first_keys():
             self._by_first.setdefault((found.target, key), {})[found] = None
         return found
@@ -597,7 +589,7 @@ class Transactions:
         endings = (
             each
             for skips in (False, True)
-            for each, rows, start in self._alike(Statement(held.target, held.database, ()), held, skips=skips)
+            for each, rows, start in self._alike(Statement(held.target, held.database, ""), held, skips=skips)
             if (skips if each.is_open else each.commits == commits)
             if len(rows) in _reachable(rows, start, skips=skips)
         )
@@ -619,7 +611,7 @@ class Transactions:
         given = held.given if held else []
         if held is not None:
             yield held, held.rows or (), held.at
-        for key in dict.fromkeys([*(row[0] for row in given[:1]), *statement.keys]):
+        for key in dict.fromkeys([*(row[0] for row in given[:1]), statement.key]):
             for each in self._by_first.get((statement.target, key), ()):
                 is_free = not each.is_held and self._is_in(each, statement.database) and self._may_replay(each)
                 is_free = is_free and bool(each.call or given or not self._reads_live(statement))

@@ -24,8 +24,9 @@ from sidecar.config.store_url import redacted
 from sidecar.errors import ConfigError, OrderRefused, StoreError, StoreUnavailable
 from sidecar.net.hosts import only_known_hosts
 from sidecar.net.server import bind, server
-from sidecar.ops.client import control_request, send_task_order
+from sidecar.ops.client import control_request, send_order
 from sidecar.ops.operators import Operators
+from sidecar.ops.orders import TASKS
 from sidecar.ops.web.deps import PREFIX, ConsoleDeps
 from sidecar.ops.web.mount import LazyConsole
 from sidecar.records import TaskOrder
@@ -110,7 +111,7 @@ def forward(config: Config, order: TaskOrder, *, logged_in: bool = False) -> Map
     except ConfigError as error:
         hint = "start a sidecar on this store, or give the console its --control-port"
         raise OrderRefused("no_sidecar", error.message, hint) from error
-    status, answer = send_task_order(config, order._asdict(), local=logged_in)
+    status, answer = send_order(config, TASKS, order._asdict(), local=logged_in)
     if status == HTTPStatus.OK:
         return answer
     text, hint = str(answer.get("detail", status)), answer.get("hint", "")

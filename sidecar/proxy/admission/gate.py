@@ -10,7 +10,6 @@ agent's ``function`` that uses it. The answer may have:
 - ``again``: the answer holds only this once.
 - ``round``: the answer holds until the run's next HTTP call through the proxy, which may be a model's.
 - ``within``: the run's files in this directory need no report; with "", none does in this round.
-- ``more``: a hook of 0.4.0 goes on to report the run's files.
 - ``idle``: no run is at work, so code without a run reports nothing until the next message.
 
 Code without a run names a table that it has written with ``changed=TARGET#TABLE`` and a ``verb``.
@@ -77,7 +76,6 @@ EXEMPTIONS_MAX = 16
 LOOKUP_S = 2.0
 
 _VERBS = {"wrote": Verb.WROTE, "appended": Verb.APPENDED, "created": Verb.CREATED, "started": Verb.STARTED}
-_MORE: Json = {"more": True}
 _ROUND: Json = {"round": True}
 _ENOUGH: Json = {"within": ""}
 _Write = Callable[[CallJournal], Awaitable[None]]
@@ -265,17 +263,17 @@ class Gate:
             return await self.note(token, Use(Verb.WROTE, FURTHER_FILES), may_store=True) or _ENOUGH | _ROUND
         if reply := await self.note(token, use, may_store=may_hold_question(use, self._policy(run))):
             return reply
-        reply = _MORE | self._lifetime(token, use)
+        reply = self._lifetime(token, use)
         if isinstance(answer, Exempt):
             return reply | {"rule": answer.name} | ({"any": True} if answer.ignores_target else {})
         return reply
 
     async def _note_saved(self, token: str, run: Run | None, root: str) -> Json:
         """Notes a workspace's file. After ``FILES_MAX``, the hook reports none there, not even excluded ones."""
-        reply = await self.note(token, Use(Verb.WROTE, root, [Fact.SAVED])) | _MORE
+        reply = await self.note(token, Use(Verb.WROTE, root, [Fact.SAVED]))
         if run is not None:
             run.uses.files_reported += 1
-            reply |= {"again": True} if run.journal is None else {}  # for ``note_saved_write``
+            reply = reply | ({"again": True} if run.journal is None else {})  # for ``note_saved_write``
         return reply | ({"within": root} if run is not None and run.uses.files_reported > FILES_MAX else {})
 
     async def _workspace_of(self, run: Run | None, path: str, real: str) -> str:

@@ -13,7 +13,6 @@ from bridge.calls.spend import is_paid_for, job_of, model_of, resembles_model_ca
 from bridge.calls.stored.storage import fits_request
 from bridge.jsontext import write
 from bridge.steps import actions as do
-from bridge.steps.deploys import with_older_key
 from bridge.steps.kinds import model
 from bridge.steps.model import Ending
 from bridge.steps.records import Recording
@@ -210,13 +209,11 @@ class ModelPerformer(HttpPerformer):
 
     async def _match_loosely(self, step: OpenStep) -> None:
         history = step.driver.history
-        for call in filter(None, (step.call, step.call.former)):
-            if call is step.call or history.find(step.identity) is None:
-                await local_output.match(step.journal, step.driver, call)
-                if history.unused and history.find(step.identity) is None:
-                    self._loop.take_place()
-                if not self._loop.place:
-                    await deploys.match(step.journal, step.driver, call)
+        await local_output.match(step.journal, step.driver, step.call)
+        if history.unused and history.find(step.identity) is None:
+            self._loop.take_place()
+        if not self._loop.place:
+            await deploys.match(step.journal, step.driver, step.call)
 
     async def load(self, step: OpenStep, recording: Recording) -> Json | None:
         """See ``Performer.load``."""
@@ -248,7 +245,7 @@ class ModelPerformer(HttpPerformer):
         intent |= model.start_members(step.driver.history, call)
         intent |= step.driver.deploys.members(frames.without_values(output.without_values(call)[0])[0])
         names = {"api": call.api, "model": model_of(call)} if step.is_own else {}
-        intent = super().annotate(step, with_older_key(intent, call) | names)
+        intent = super().annotate(step, intent | names)
         return intent | (self._loop.members(intent) if step.is_own else {})
 
     async def perform(self, live: LiveStep) -> None:

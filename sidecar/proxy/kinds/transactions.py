@@ -21,7 +21,6 @@ JSON. A request has an ``op``, the run's ``token``, the database's ``target`` an
 After ``go`` the hook commits, and sends ``{outcome, failed}``, or ``{unsent}`` if it has not. The last answer
 says that this is durable. A hook that is cancelled while it waits for ``go`` sends ``{unsent}`` and hangs up,
 whatever the answer was. ``next`` and ``end`` are only for a run that ``replays``.
-An older hook makes its own query for the ``xids`` in the answer to ``open``, and sends their ``statuses``.
 Without an idle connection, Node sends ``reads`` as the body of a ``POST`` to the same path.
 """
 
@@ -168,10 +167,9 @@ class RunTransactions:
         if request["is_new"]:
             self.recorded.give_up_others(target, database)
         await self.check_file(request)
-        answer = self._settle(target, database, {}) | {"is_older": self.recorded.has_older(target)}
+        answer = self._settle(target, database, {})
         answer["ids"] = sorted(self.recorded.ids)
         if commits := self.recorded.to_check(target, database):
-            answer["xids"] = [(each.xid, each.is_doubtful) for each in commits]
             answer |= {"query": lost_writes.next_query(commits, {}), "facts": {}}
         return answer
 
@@ -195,8 +193,6 @@ class RunTransactions:
     async def check(self, request: Json) -> Json:
         """Answers ``checked``, with a further query if the server has yet to tell something."""
         target, database = request["target"], request["database"]
-        if "statuses" in request:
-            return self._settle(target, database, request["statuses"])
         commits, facts = self.recorded.to_check(target, database), request["facts"]
         facts |= json.loads(request["found"] or "{}") | {"checks": facts.get("checks", 0) + 1}
         if request["found"] and facts["checks"] < CHECKS_MAX and (query := lost_writes.next_query(commits, facts)):
@@ -237,13 +233,13 @@ class RunTransactions:
     async def next(self, request: Json) -> Json:
         """Answers ``next``. A query that would see a later write waits for a parallel branch to replay that.
 
-        The request has a ``Statement``, with ``key`` and ``older_key``; the run's number of ``writes``; whether
+        The request has a ``Statement``, with its ``key``; the run's number of ``writes``; whether
         its transaction ``is_live`` or ``held``; whether it ``is_query``; and the words of one that ``ensures`` a
         row. A new query runs ``aside``, and its transaction stays held.
         """
         recorded, target, database, words = self.recorded, request["target"], request["database"], request["words"]
-        held, keys = self.held.get(request["held"]), [request["key"], request.get("older_key", "")]
-        statement = Statement(target, database, keys, words, request.get("is_inside", False))
+        held = self.held.get(request["held"])
+        statement = Statement(target, database, request["key"], words, request.get("is_inside", False))
         is_live = request["is_live"] or (request["held"] and not held)
         found = None if is_live else recorded.next(statement, held)
         may_adopt = self._config.has_kills and self._run.journal is not None and not (found or is_live or words)
@@ -466,7 +462,7 @@ class _Commit(LocalPerformer):
     ``DHP-Fresh``, and a write's fields of ``Transaction``. Its ``mode`` is ``live`` if the
     statements have run, ``replayed`` if they got recorded rows, and ``direct`` if they run only after ``go``.
     ``sharers`` has the tokens of all runs that have written in the transaction. ``replayed_keys`` are from the
-    answer to ``end``, and ``older_values`` are the values as an older hook gave them.
+    answer to ``end``.
 
     Args:
         go: lets the hook commit, and returns its report, or None if it has hung up.

@@ -19,14 +19,8 @@ async def match(journal: CallJournal, driver: StepDriver, call: Call) -> None:
     Raises:
         CallRefused, StoreError: the journal cannot be read.
     """
-    for form in call.forms:
-        if driver.deploys.has_happened and not driver.history.find(model.describe(call)):
-            await _match_form(journal, driver, form)
-
-
-async def _match_form(journal: CallJournal, driver: StepDriver, call: Call) -> None:
     deploys, step = driver.deploys, model.describe(call)
-    if journal.run.owner.on_deploy is None:
+    if not deploys.has_happened or driver.history.find(step) or journal.run.owner.on_deploy is None:
         return
     steady, values = driver.local_output.without_values(call)
     bare, results = driver.frames.without_values(steady)

@@ -32,9 +32,7 @@ async def match(journal: CallJournal, driver: StepDriver, call: Call) -> None:
         if all(last_uses.get(value, 0) < each.call for value in changed):
             each.accept(model.describe(call))
             return
-    for form in call.forms:
-        if not driver.history.find(model.describe(call)):
-            await _match_frames(journal, driver, form)
+    await _match_frames(journal, driver, call)
 
 
 async def _match_frames(journal: CallJournal, driver: StepDriver, call: Call) -> None:

@@ -10,7 +10,6 @@ from tests.integration.support.puppet import Upstream, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import COMPLETED, WORKING
 from tests.integration.support.stage import wait_for
-from tests.matrix import matrix
 
 MCP = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": "pay"}}
 
@@ -32,11 +31,8 @@ async def calls(run):
 
 
 @pytest.mark.parametrize("old", ["a", "b"])
-@pytest.mark.parametrize(
-    "release", matrix(["release_0_2", "release_0_3", "release_0_4", "release_0_5"], ci=["release_0_5"])
-)
-async def test_ordinary_recordings_replay_across_releases(stage, upstream, request, monkeypatch, old, release):
-    run_from(request.getfixturevalue(release), old, monkeypatch)
+async def test_ordinary_recordings_replay_across_releases(stage, upstream, release_0_6, monkeypatch, old):
+    run_from(release_0_6, old, monkeypatch)
     async with (
         puppet_behind_sidecar(stage, upstream.url, name="a") as (first, owner),
         puppet_behind_sidecar(stage, upstream.url, name="b") as (second, _),

@@ -118,21 +118,16 @@ ON_DEMAND = [three_hosts_with_gateways] if "DHP_UPGRADE_CLIENTS" in os.environ e
 @pytest.mark.parametrize(
     "deployment", matrix([one_store_with_gateways, three_hosts, *ON_DEMAND], ci=[one_store_with_gateways])
 )
-@pytest.mark.parametrize(
-    "release_fixture",
-    matrix(["release_0_1", "release_0_2", "release_0_3", "release_0_4", "release_0_5"], ci=["release_0_5"]),
-)
 async def test_sidecars_are_replaced_one_by_one_without_a_client_error(
-    stage, request, monkeypatch, deployment, release_fixture
+    stage, release_0_6, monkeypatch, deployment
 ):
-    await replace_one_by_one(stage, monkeypatch, deployment, request.getfixturevalue(release_fixture))
+    await replace_one_by_one(stage, monkeypatch, deployment, release_0_6)
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("release_fixture", ["release_0_4", "release_0_5"])
-async def test_sidecars_are_replaced_on_postgres(stage, request, monkeypatch, postgres_url, release_fixture):
+async def test_sidecars_are_replaced_on_postgres(stage, release_0_6, monkeypatch, postgres_url):
     stage.store_url = postgres_url
-    await replace_one_by_one(stage, monkeypatch, one_store_with_gateways, request.getfixturevalue(release_fixture))
+    await replace_one_by_one(stage, monkeypatch, one_store_with_gateways, release_0_6)
 
 
 async def replace_one_by_one(stage, monkeypatch, deployment, release):

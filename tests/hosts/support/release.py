@@ -10,11 +10,19 @@ from functools import cache
 
 import pytest
 
+from sidecar import __version__
 from sidecar.testing import nursery
 from tests.integration.support.forking import PRELOADED, server_with
 from tests.integration.support.processes import ROOT, Process
 
-RELEASES = {"0.1.0": "5b6cee1", "0.2.0": "e70910f1", "0.3.0": "de954d72", "0.4.0": "80073b59", "0.5.0": "e9e8ff7d"}
+RELEASES = {
+    "0.1.0": "5b6cee1",
+    "0.2.0": "e70910f1",
+    "0.3.0": "de954d72",
+    "0.4.0": "80073b59",
+    "0.5.0": "e9e8ff7d",
+    "0.6.0": "8f1d60c2",
+}
 IMPORTED = ("sidecar.cli", "sidecar.main", "alembic.command", "alembic.autogenerate", "alembic.config")
 
 
@@ -31,21 +39,15 @@ def release_0_2(tmp_path_factory):
 
 
 @pytest.fixture(scope="session")
-def release_0_3(tmp_path_factory):
-    """A directory with the packages of 0.3.0."""
-    return checked_out("0.3.0", tmp_path_factory)
-
-
-@pytest.fixture(scope="session")
-def release_0_4(tmp_path_factory):
-    """A directory with the packages of 0.4.0."""
-    return checked_out("0.4.0", tmp_path_factory)
-
-
-@pytest.fixture(scope="session")
 def release_0_5(tmp_path_factory):
     """A directory with the packages of 0.5.0."""
     return checked_out("0.5.0", tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def release_0_6(tmp_path_factory):
+    """A directory with the packages of 0.6.0."""
+    return checked_out("0.6.0", tmp_path_factory)
 
 
 def checked_out(version, tmp_path_factory, parts=("sidecar", "bridge")):
@@ -60,6 +62,9 @@ def checked_out(version, tmp_path_factory, parts=("sidecar", "bridge")):
             "a"
         ) as file:  # conda-forge's Python lacks what they need
             file.write("__import__('socket').TCP_NOTSENT_LOWAT = 25\n")
+    if "sidecar" in parts and version == __version__:  # tests tell the two apart by their versions
+        with (directory / "sidecar" / "__init__.py").open("a") as file:
+            file.write("__version__ += '+released'\n")
     compileall.compile_dir(directory, quiet=1)  # once, instead of in each sidecar
     return directory
 

@@ -1,4 +1,4 @@
-"""A single ``run --`` of 0.4.0 or 0.5.0 is replaced as in docs/reference/upgrades.md, with tasks in flight."""
+"""A single ``run --`` of 0.6.0 is replaced as in docs/reference/upgrades.md, with tasks in flight."""
 
 import json
 import signal
@@ -21,7 +21,7 @@ CONVERSATIONS = [("first", "second"), ("ask", "answer"), ("wait", "rest")]
 """The items that are ordered before and after the upgrade: in two tasks, in two turns, and in one turn."""
 
 
-@pytest.fixture(scope="module", params=["0.4.0", "0.5.0"])
+@pytest.fixture(scope="module", params=["0.6.0"])
 def release(request, tmp_path_factory):
     """A version, and a directory with its packages."""
     return request.param, checked_out(request.param, tmp_path_factory)
@@ -52,7 +52,7 @@ async def upgraded(request, database, ending):
     options, before = ["--store", stage.store_url], ["env", f"PYTHONPATH={installed}"]
     stage.processes.append(sidecar := Launched(stage.directory, "run", [sys.executable, *agent], options, before))
     await stage.ready()
-    assert await version_of(stage, sidecar) == version
+    assert (await version_of(stage, sidecar)).removesuffix("+released") == version
     await tasks.result(stage.send(sidecar, "first", contextId="chat"))
     await (asking := stage.send(sidecar, "ask")).reaches("TASK_STATE_INPUT_REQUIRED")
     await (waiting := stage.send(sidecar, "wait")).at_least(1)

@@ -10,7 +10,6 @@ import pytest_asyncio
 
 from sidecar.ops import inspect
 from tests.integration.forks.test_rules import ForkWorld
-from tests.integration.support import commands
 from tests.integration.support.puppet import Upstream, command, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import INPUT_REQUIRED
@@ -176,14 +175,6 @@ async def test_a_retry_is_refused_if_it_cannot_inherit_the_effects(world):
         await world.order(each, "erase")
     assert (await world.ask_to_retry(erased))["code"] == "no_such_task"
     assert (await world.ask_to_retry(forked))["code"] == "erased"
-
-    async def release_0_3_0(exchange):
-        assert exchange.rpc["action"] != "retry"
-        await exchange.answer(b'{"code": "malformed", "changed": false}', 400)
-
-    async with RawAgent(release_0_3_0) as older:
-        where = "--store", world.stage.store_url, "--control-port", older.url.rstrip("/").rpartition(":")[2]
-        assert "older_sidecar" in (await commands.command("dlq", "retry", unrecorded, *where)).out
 
     async with RawAgent(world.puppet) as agent:
         plain = world.stage.sidecar(agent.url, name="plain")

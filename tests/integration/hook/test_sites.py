@@ -1,6 +1,5 @@
 """An id stays with its call site when the agent is edited or moved, and never goes to another site."""
 
-import base64
 import json
 import shutil
 import subprocess
@@ -156,8 +155,6 @@ TWINS = {
     "python": ['id = uuid4()\npost("a", id)', 'id = uuid4()\npost("b", id)'],
     "node": ["var id = randomUUID(); post('a', id);", "var id = randomUUID(); post('b', id);"],
 }
-OLD_KEYS = {"python": "c2b08f9c1d93a6de-0", "node": "a647b9c0522816e7-0"}
-"""What the hook that knew only line numbers sent for the first of ``SITES``."""
 
 
 @pytest.fixture(params=POST)
@@ -228,16 +225,6 @@ def test_an_id_follows_its_item_when_a_loop_is_reordered(run):
 
     assert first.items() < again.items()
     assert len(set(again.values())) == 6
-
-
-def test_an_older_hook_and_this_one_find_each_others_ids(language, run, proxy):
-    first, key = run(SITES[language][0]), OLD_KEYS[language]
-    assert proxy.seen[0].fresh["ids"][key] == first["a"]
-
-    proxy.seen[0].headers["dhp-fresh"] = base64.urlsafe_b64encode(
-        json.dumps({"ids": {key: first["a"]}}).encode()
-    ).decode()
-    assert run(SITES[language][0]) == first
 
 
 THREADS = """

@@ -114,20 +114,6 @@ async def test_an_owner_does_not_trust_an_older_gateway(stage, release_0_2, monk
     await stage.verify()
 
 
-@pytest.mark.matrix
-async def test_gateways_are_upgraded_first_and_still_need_the_options(stage, release_0_2, monkeypatch):  # noqa: F811
-    run_from(release_0_2, "a", monkeypatch)
-    async with RawAgent(Users(None)) as agent:
-        stage.sidecar(agent.url, "a", **BY_HEADER)
-        gateway = stage.gateway(**BY_HEADER)
-        await stage.ready()
-        alice = named(stage, gateway, "alice")
-        task = await alice.send("ask")
-        assert (await alice.send("this one", taskId=task["id"]))["status"]["state"] == COMPLETED
-        forgetful = stage.gateway(secret_key_file=key_file(stage, "x"))
-        await refused_until_it_exits(stage, forgetful, "the sidecar authenticates callers")
-
-
 async def test_a_gateways_own_dispatch_carries_its_proof(stage):
     async with RawAgent(Users(None)) as agent:
         a = stage.sidecar(agent.url, **BY_HEADER)

@@ -198,7 +198,6 @@ CASES = {
     "commit": case(commit, COMMITTED),
     "commit with an id": case(commit, COMMITTED, xid="77", wal="1 0/1", recovered="0/1"),
     "commit with rows": case(commit, COMMITTED, mode="live", rows=[["k", "[1]", ["orders"]]]),
-    "commit of an older hook": case(commit, COMMITTED, older_values=[["tea"]]),
     "commit to a cache": case(commit, None, target="sql:db/.dspy_cache/001/cache.db"),
     "commit fails": case(commit, {"outcome": {"raised": "IntegrityError"}, "failed": True}),
     "commit is not sent": case(commit, {"unsent": True}),

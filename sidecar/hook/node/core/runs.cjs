@@ -10,16 +10,12 @@ const CALL_TIMES_MAX = 64;
 const VALUES_MAX = 8192;
 const RUNS_MAX = 1024;
 const IDS_PATH = '/.dhp/ids';
-/** Begins a key that names a call site. Other keys have line numbers. */
-const BY_SITE = 's';
 
 /** One run of a task, and the fresh values that it has made in this process. */
 class Run {
   /** Whether the whole process was started for it. */
   isInherited = false;
   counters = new Map();
-  /** The counters for the keys that older hooks gave to sites in large scripts. */
-  olderCounters = new Map();
   /** The ids of earlier runs, by key. Undefined until they are fetched. */
   recorded;
   /** The recorded ids that this run has got again. */
@@ -69,13 +65,10 @@ class Run {
     for (const old of [...table.keys()].slice(0, -VALUES_MAX / 2)) if (!this.sent.has(old)) table.delete(old);
   }
 
-  /** An edit may move another call to a line, so a line counts only for an id that has no other key. */
   setRecorded(answer) {
     const { ids = {}, watched = [] } = JSON.parse(answer);
-    const entries = Object.entries(ids);
     this.watched = watched;
-    const named = new Set(entries.filter(([key]) => key.startsWith(BY_SITE)).map(([, id]) => id));
-    this.recorded = Object.fromEntries(entries.filter(([key, id]) => key.startsWith(BY_SITE) || !named.has(id)));
+    this.recorded = ids;
   }
 
   /** Fetches the ids of earlier runs. Without them an effect diverges, which is safe. */
@@ -183,4 +176,4 @@ function ofMessage(token, after) {
   return run;
 }
 
-module.exports = { BY_SITE, Run, Part, current, request, isInAdapter, isInMiddleware, isInTaskStore, isInProbe, polls, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };
+module.exports = { Run, Part, current, request, isInAdapter, isInMiddleware, isInTaskStore, isInProbe, polls, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };

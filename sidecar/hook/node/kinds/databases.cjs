@@ -103,8 +103,8 @@ const shownOf = ({ statement }) => Buffer.from(statement.shown.slice(0, SHOWN_MA
 /** Returns the milliseconds of a match of `TIME`. Prisma writes UTC without a zone. */
 const millisecondsOf = ([time, , zone]) => Date.parse(`${time.slice(0, 10)}T${time.slice(11).replace(' ', '')}${zone ? '' : 'Z'}`);
 
-/** Returns one statement of a transaction. `text` has all that tells it from others, and `older` its comments too. */
-const entryOf = (statement, text, ids = [], operation = undefined) => ({ statement, text, ids, operation, result: '', key: keyOf(text), older: '' });
+/** Returns one statement of a transaction. `text` has all that tells it from others. */
+const entryOf = (statement, text, ids = [], operation = undefined) => ({ statement, text, ids, operation, result: '', key: keyOf(text) });
 
 /** What one run has done in a connection's open transaction. Python's `Share` describes the members. */
 class Share {
@@ -170,7 +170,6 @@ class Share {
       mode, id: this.#id, xid: '', ...identifier, statements: entries.map(shownOf), replayed_keys: this.replayedKeys,
       rows: mode === 'live' && this.isWhole ? entries.map(rowOf) : null, ids: idsOf(entries),
       values: entries.map((each) => valueOf(each.text)),
-      older_values: entries.some((each) => each.older) ? entries.map((each) => valueOf(each.older || each.text)) : [],
       verbs: VERBS.filter((verb) => entries.some((each) => each.statement.words?.includes(verb))),
       tables: [...new Set(entries.flatMap((each) => each.statement.tables))].sort(),
       summary: (entries.find((each) => each.statement.kind !== 'read') ?? entries[0]).statement.shown,

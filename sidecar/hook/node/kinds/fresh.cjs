@@ -1,7 +1,6 @@
 // Builds the DHP-Fresh header: the ids and clock readings of a run that occur in one call.
 'use strict';
 
-const { BY_SITE } = require('../core/runs.cjs');
 const start = require('./start.cjs');
 
 const HEADER_BYTES_MAX = 24_000;
@@ -94,8 +93,7 @@ function startIn(text) {
 function header(run, url, body, headers = '', isCall = true) {
   run.databases?.flush(); // the call may depend on its reads
   const text = decoded(url, body);
-  const isOld = ([key]) => Number(!key.startsWith(BY_SITE)); // the keys of older hooks are sent if there is room
-  const ids = idsIn(text, run).sort((one, other) => isOld(one) - isOld(other));
+  const ids = idsIn(text, run);
   const readings = readingsIn(text, run);
   run.draws?.noteIdsIn(text);
   const drawn = isCall ? { ...run.draws?.reportOfCall(text, headers, body, readings), ...startIn(text) } : {};

@@ -10,8 +10,8 @@ const sites = require('./sites.cjs');
 
 const { createHash } = crypto; // a test may spy on it
 const FRAMES_MAX = 2;
-/** Begins the key of a site in a large script. */
-const BY_EXCERPT = `${runs.BY_SITE}x`;
+/** Begin the key of a site, and that of a site in a large script. */
+const [BY_SITE, BY_EXCERPT] = ['s', 'sx'];
 /** The code that names an A2A server's own tasks and contexts. A second task must not get the same id. */
 const SERVER = /@a2a-js\/sdk\/dist\/server\//;
 
@@ -21,16 +21,15 @@ const callers = (limit) =>
 
 /**
  * Returns the keys of the calling code: where it is, and how often it has been there. V8 does not show arguments.
- * The first two differ only under a Python parent; see its `next_keys`. The third, by line, is that of older hooks.
+ * The two differ only under a Python parent; see its `next_keys`.
  */
-function nextKeys(run, all = callers(20), siteOf = sites.siteOf) {
+function nextKeys(run, all = callers(20)) {
   const frames = all.slice(0, FRAMES_MAX);
-  const names = frames.map((each) => siteOf(each));
-  const lines = frames.map((each) => [each.getFileName().replace(/^.*\/|\?.*$/g, ''), each.getLineNumber(), each.getColumnNumber()]);
+  const names = frames.map((each) => sites.siteOf(each));
   const digest = (value) => createHash('sha256').update(JSON.stringify(value)).digest('hex').slice(0, 16);
-  const [exact, moved = '', old = ''] = run.scope.split('_');
-  const prefix = names.some(sites.isExcerpt) ? BY_EXCERPT : runs.BY_SITE;
-  const places = [prefix + digest([exact, names]), prefix + digest([moved, names]), digest([old, lines])];
+  const [exact, moved = ''] = run.scope.split('_');
+  const prefix = names.some(sites.isExcerpt) ? BY_EXCERPT : BY_SITE;
+  const places = [prefix + digest([exact, names]), prefix + digest([moved, names])];
   for (const each of new Set(places)) run.counters.set(each, (run.counters.get(each) ?? -1) + 1);
   return places.map((each) => `${each}-${run.counters.get(each)}`);
 }
@@ -57,15 +56,11 @@ function replayed(run, id) {
   }
   const keys = nextKeys(run, frames);
   if (run.rerun && !run.recorded) run.fetchIdsNow();
-  // Older hooks parsed large scripts too. That takes seconds, so it is done only for a recording that may be theirs.
-  const recorded = Object.keys(keys[0].startsWith(BY_EXCERPT) ? (run.recorded ?? {}) : {});
-  const mayBeOlder = recorded.length && !recorded.some((key) => key.startsWith(BY_EXCERPT));
-  const older = mayBeOlder ? nextKeys({ scope: run.scope, counters: run.olderCounters }, frames, sites.parsedSiteOf) : [];
   // Several processes of one command have the same scope.
   const draws = drawsOf(run);
   const own = run.scope && draws ? keys.map((each) => `${each}@${draws.process}`) : keys;
   const isFree = (each) => each && !run.given.has(each);
-  let chosen = [...own, ...keys, ...older].map((key) => run.recorded?.[key]).find(isFree) ?? id;
+  let chosen = [...own, ...keys].map((key) => run.recorded?.[key]).find(isFree) ?? id;
   const asker = draws && askerOf(generate);
   if (asker?.isOwn || asker?.writesFiles) {
     chosen = draws.ownId(asker.frames, 'uuid4', chosen, chosen !== id);

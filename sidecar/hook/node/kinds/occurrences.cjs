@@ -2,7 +2,6 @@
 'use strict';
 
 const fresh = require('./fresh.cjs');
-const { BY_SITE } = require('../core/runs.cjs');
 
 /** A secret occurs where this many of its first characters do, because programs often cut a token. */
 const PREFIX = 8;
@@ -128,7 +127,7 @@ function sourcesOf(sources, texts) {
 
 /** Returns the libraries' ids, random numbers and clock readings in a question, by key. Its answer will name them. */
 function inQuestion(run, sources, text) {
-  const isNew = ([key, id]) => key.startsWith(BY_SITE) && !run.given.has(id) && !run.ownIds.has(id);
+  const isNew = ([, id]) => !run.given.has(id) && !run.ownIds.has(id);
   const formsOfDraw = (value) => {
     if (typeof value === 'string') return value.length >= 2 * PREFIX ? [value] : [];
     return value < 1 ? [10, 16, 36].map((base) => value.toString(base).slice(2, 8)) : [value.toString(36)];

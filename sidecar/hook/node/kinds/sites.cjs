@@ -202,4 +202,4 @@ function siteOf(frame) {
 
 const isExcerpt = (site) => site[0] === 'x';
 
-module.exports = { siteOf, parsedSiteOf, isExcerpt };
+module.exports = { siteOf, isExcerpt };

@@ -11,7 +11,7 @@
 'use strict';
 
 const {
-  PROCESS, Share, ROWS_BYTES_MAX, announce, channelsOf, databasesOf, entryOf, isFile, keyOf, parse, report,
+  PROCESS, Share, ROWS_BYTES_MAX, announce, channelsOf, databasesOf, entryOf, isFile, parse, report,
 } = require('./databases.cjs');
 const frames = require('../core/frames.cjs');
 const { isNoted } = require('../core/presence.cjs');
@@ -126,7 +126,6 @@ class Link {
     }
     const share = isOpen ? this.#share(operation, database) : new Share(run, operation.token, database);
     const entry = this.#entry(statement, operation);
-    if (statement.bare && run.rerun) entry.older = this.#entry({ ...statement, bare: '' }, operation).text;
     const isRecorded = (database.replays || share.held) && (yield this.#find(share, entry));
     if (isRecorded) return yield this.#replay(share, entry, isOpen);
     yield this.#checkState(share, entry);
@@ -396,7 +395,7 @@ class Link {
   *#find(share, entry) {
     const { tables, words, shown, is_query: isQuery, ensures } = entry.statement;
     const answer = yield share.ask('next', {
-      key: entry.key, older_key: entry.older && keyOf(entry.older), summary: shown,
+      key: entry.key, summary: shown,
       words: tables.length || /^create [^;]*$/i.test(shown) ? [] : words, writes: databasesOf(share.run).writes,
       is_live: share.isLive, is_inside: share.isOpen, is_query: isQuery, ensures: ensures ? words : [],
     });

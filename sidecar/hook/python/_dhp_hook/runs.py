@@ -22,8 +22,6 @@ RECENT_MAX = 256
 CALL_TIMES_MAX = 64
 VALUES_MAX = 8192
 """How many keys of ids, texts and readings a run remembers of each."""
-BY_SITE = "s"
-"""Begins a key that names a call site. Other keys have line numbers; see ``keys.next_keys``."""
 
 ORIGINALS = os.urandom, time.time_ns
 """The hook's own sources of randomness and time, from before they are patched."""

@@ -434,7 +434,7 @@ class _RunState:
         while True:
             with suppress(OSError, ValueError):
                 head, _, body = (await _exchange(data, is_async=call.is_async)).partition(b"\r\n\r\n")
-                if head[8:13] in (b" 200 ", b" 404 "):  # the latter from an older sidecar
+                if head[8:13] == b" 200 ":
                     answer: Note = json.loads(body)
                     if "refused" in answer:
                         raise SessionRefused(f"dhp-sidecar refused this use of a session: {answer['refused']}")

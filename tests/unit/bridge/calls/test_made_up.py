@@ -9,11 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bridge.calls.content.answers import AnswerReader
-from bridge.calls.identity.keys import CallContext, CallRules, describe, differences, outline
+from bridge.calls.identity.keys import CallContext, CallRules, describe
 from bridge.calls.identity.local_output import text_of
 from bridge.calls.services.apis import Api, falls_back_to_http
 from bridge.calls.stored import handles
-from bridge.calls.stored.storage import needs_renaming, stored_answer
+from bridge.calls.stored.storage import stored_answer
 from tests.unit.bridge.calls.test_volatile import GEMINI, MESSAGES, RESPONSES, call, matches
 
 CHAT, ASSIST, STREAM = "/v1/chat/completions", "/v1internal:streamGenerateContent", "text/event-stream"
@@ -136,9 +136,7 @@ def test_claudes_branch_may_differ_but_not_its_status():
     assert matches(recorded, asking("feature"))
     assert not matches(recorded, asking("feature", " M a.py"))
     assert not matches(asking("main", start="Quote:"), asking("feature", start="Quote:"))
-    assert recorded.handles == recorded.with_branch.handles != []
-    # Release 0.5.0 stored the keys of the form with the branch.
-    assert [matches(recorded.with_branch, asking(each)) for each in ("main", "work")] == [True, False]
+    assert recorded.handles
 
 
 def test_a_handle_counts_in_the_result_of_another_tool():
@@ -165,15 +163,6 @@ def test_a_session_id_counts_unless_the_provider_is_known_to_ignore_it(host, nam
         )
 
     assert matches(made("a"), made("b")) == is_same
-
-
-def test_a_recording_of_release_0_4_0_matches_by_its_own_rules():
-    path, body, _ = unknown(1, **FACTS)
-    old, new = (call(path, body | {"prompt_cache_key": each}) for each in "ab")
-    assert matches(old.unrenamed, new)
-    assert differences(outline(old.unrenamed), new) == []
-    assert not matches(old.unrenamed, call(path, unknown(2, **FACTS)[1]))
-    assert [needs_renaming(each, {}) for each in (new, call(path, body), old.unrenamed)] == [True, False, False]
 
 
 def test_a_call_to_code_assist_is_read_like_one_to_gemini():

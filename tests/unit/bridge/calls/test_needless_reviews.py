@@ -56,24 +56,6 @@ def test_such_a_prompt_matches_its_recording_under_another_api_key():
     assert history.find(step(posted("/v1/chat/completions", data, BEARER | {"authorization": "Bearer other"})))
 
 
-def test_the_recording_that_release_0_3_0_made_of_such_a_prompt_matches():
-    history = History(2)
-    intent = {
-        "phase": "intent",
-        "call": 1,
-        "run": 1,
-        "target": "api",
-        "label": "POST api/v1/chat/completions",
-        "key": "0d5bec26325af3e6cad29ce22327fe31",
-        "header_keys": ["940a617179f48ced"],
-        "caller_keys": ["ec9c1742710ceb44ce4edbeb65b46213"],
-        "effect": "once",
-        "idempotency_key": "dhp-38de28feb118d922369397b586034123",
-    }
-    history.apply(1, Kind.CALL, intent)
-    assert [bool(history.find(step(prompt(each)))) for each in ODD[:2]] == [True, False]
-
-
 @pytest.mark.parametrize(
     "data",
     [rb'{"to": "\ud83d"}', (rb'{"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": {"message": '

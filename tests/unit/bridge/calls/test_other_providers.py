@@ -1,7 +1,6 @@
 """The cost of calls to providers that the classifier does not know, and calls whose classification has changed."""
 
 import json
-import re
 
 import pytest
 
@@ -9,9 +8,6 @@ from bridge.calls.content.answers import AnswerReader
 from bridge.calls.identity.keys import CallContext, CallRules, describe
 from bridge.calls.services.apis import Api, classify
 from bridge.calls.spend import Cost, cost_of, is_paid_for, meter_of, resembles_model_call, route_of, usage_reader
-from bridge.journal import Kind
-from bridge.steps.history import History
-from bridge.steps.kinds import http
 from sidecar.telemetry.prices import list_price
 
 MESSAGES = [{"role": "user", "content": "hi"}]
@@ -143,7 +139,7 @@ def test_the_gateways_own_figure_goes_before_the_list_price(reported, usd):
 # -----------------------------------------------------------------------------------------------------------------
 
 SCRAPE, SQS = "https://api.firecrawl.dev/v2/scrape", "https://sqs.eu-west-1.amazonaws.com/1/q"
-NOW_EFFECTS = [
+HIDDEN_EFFECTS = [
     (f"{FOUNDRY}/agents/a/endpoint/protocols/openai/responses", {"model": "m", "input": "hi"}),
     (f"{FOUNDRY}/applications/a/protocols/openai/responses", {"model": "m", "input": "hi"}),
     *(
@@ -160,7 +156,7 @@ NOW_EFFECTS = [
     ("http://localstack:4566/1/q?Action=SendMessage&MessageBody=hi", None),
     ("https://dysmsapi.aliyuncs.com/?Action=SendSms&Version=2017-05-25", None),
 ]
-NOW_READS = [
+POSTED_READS = [
     (SCRAPE, {"url": "u"}),
     (SCRAPE, {"url": "u", "actions": [], "formats": ["markdown", {"type": "json"}]}),
     ("http://firecrawl:3002/v1/scrape", {"url": "u", "formats": []}),
@@ -179,7 +175,7 @@ NOW_READS = [
     ("https://api.getzep.com/api/v2/sessions/s/search", {"text": "x"}),
     ("https://api.getzep.com/api/v4/graphs/g/search/edges", {"query": "x"}),
 ]
-STILL_EFFECTS = [
+EFFECTS_LIKE_READS = [
     (SCRAPE, {"url": "u", "actions": [{"type": "click"}]}),
     (SCRAPE, {"url": "u", "profile": {"name": "p"}}),
     (SCRAPE, {"url": "u", "formats": [{"type": "changeTracking"}]}),
@@ -195,7 +191,7 @@ STILL_EFFECTS = [
     ("https://api.mem0.ai/v2/memories/", {"filters": {}, "messages": MESSAGES}),
     ("https://api.getzep.com/api/v2/graph", {"text": "x"}),
 ]
-STILL_HARMLESS = [
+HARMLESS_LIKE_EFFECTS = [
     (f"{FOUNDRY}/openai/v1/responses", {"model": "m", "input": "hi"}),
     ("https://ui.example/api/chat/completions", CHAT | {"tool_ids": [], "features": {"web_search": True}}),
     (f"{SQS}?Action=GetQueueAttributes", None), ("https://wiki.example/?Action=Edit&Version=3", None),
@@ -204,39 +200,8 @@ STILL_HARMLESS = [
 
 
 @pytest.mark.parametrize(
-    ("case", "was", "now"),
-    [
-        (case, was, now)
-        for cases, was, now in (
-            (NOW_EFFECTS, False, True),
-            (NOW_READS, True, False),
-            (STILL_EFFECTS, True, True),
-            (STILL_HARMLESS, False, False),
-        )
-        for case in cases
-    ],
+    ("url", "body"), [*HIDDEN_EFFECTS, *POSTED_READS, *EFFECTS_LIKE_READS, *HARMLESS_LIKE_EFFECTS]
 )
-def test_whether_a_call_is_an_effect(case, was, now):
-    url, body = case
-    method = "GET" if body is None else "POST"
-    assert [classify(method, url, {}, body, as_before=each).effect for each in (True, False)] == [was, now]
-    assert (call_to(url, body).former is not None) == (was != now)
-
-
-def history_with(call):
-    history, step = History(2), http.describe(call)
-    history.apply(1, Kind.CALL, History(1).intent("task", 1, step, "", None))
-    history.apply(2, Kind.CALL, {"phase": "answer", "call": 1})
-    return history
-
-
-def test_an_old_recording_matches_by_its_old_rules_and_a_new_one_by_the_new():
-    def asked(time):
-        body = {"model": "m", "messages": [f"it is {time}"], "tool_ids": ["mail"]}
-        return call_to(
-            "https://ui.example/api/chat/completions", body, rules=CallRules(masks=[re.compile(r"\d+")])
-        )
-
-    assert history_with(asked(1).former).find(http.describe(asked(2))) is not None
-    assert history_with(asked(1)).find(http.describe(asked(2))) is None
-    assert history_with(asked("\0")).find(http.describe(asked(2))) is None
+def test_whether_a_call_is_an_effect(url, body):
+    found = classify("GET" if body is None else "POST", url, {}, body)
+    assert found.effect == ((url, body) in [*HIDDEN_EFFECTS, *EFFECTS_LIKE_READS])

@@ -1,7 +1,6 @@
 """Which parts of a coding agent's model call may differ from its recording."""
 
 import json
-from base64 import urlsafe_b64encode
 
 import pytest
 
@@ -142,22 +141,6 @@ def test_every_id_counts_if_the_provider_has_a_part_of_the_conversation():
     assert not matches(*(call(*codex(1, previous_response_id=each)) for each in "ab"))
     bodies = [codex(run)[1] for run in (1, 2)]
     assert not matches(*(call(RESPONSES, each | {"input": [*each["input"], {"id": "x"}]}) for each in bodies))
-
-
-def test_a_recording_of_an_earlier_release_matches_with_its_volatile_parts():
-    def at(time):
-        path, body, headers = codex(1, instructions=f"It is {time}.")
-        fresh = urlsafe_b64encode(json.dumps({"varying": [time]}).encode()).decode()
-        return call(path, body, headers | {"dhp-fresh": fresh})
-
-    assert matches(at("10:15").verbatim, at("10:16"))
-
-
-def test_a_recording_of_an_earlier_release_matches_although_its_local_output_differs():
-    old, new = call(*codex(1, "1 passed in 0.10s")).verbatim, call(*codex(1, "1 passed in 0.20s"))
-    history = history_with(old, **model.steady_members(LocalOutput(), old))
-
-    assert len(model.differing_locally(history, LocalOutput(), new)[0]) == 1
 
 
 def test_the_process_group_of_a_command_is_local_output():

@@ -7,7 +7,7 @@ import pytest
 from bridge.calls.identity import instructions
 from bridge.calls.identity.keys import CallRules, describe
 from bridge.journal import Kind
-from bridge.steps.deploys import Deploys, version_of, with_older_key
+from bridge.steps.deploys import Deploys, version_of
 from bridge.steps.history import History
 from bridge.steps.kinds import http, model
 from tests.unit.bridge.forks.test_copies import Task, call
@@ -43,7 +43,7 @@ def ask(text, address="/chat/completions", headers=(), **more):
 
 class Deployed(Task):
     def asked(self, request, version="one", run=1, **more):
-        members = with_older_key(Deploys(History(run), version).members(request), request)
+        members = Deploys(History(run), version).members(request)
         return self.made(request, run=run, **members, **more)
 
     def rerun(self, version="two", run=2):
@@ -135,18 +135,17 @@ def test_an_edit_is_traced_to_one_of_several_instructions_only_if_that_is_clear(
     assert instructions.predecessor(bodies, APIS["/messages"](new)) == (found and str(found))
 
 
-def test_a_renamed_call_also_has_the_key_of_release_0_4_0():
+def test_a_call_with_made_up_values_is_kept_also_as_release_0_6_0_stored_it():
     def asking(text, call_id):
         calls = [{"id": call_id, "function": {"arguments": "{}"}}]
         return ask("", messages=[{"role": "system", "content": text}, {"tool_calls": calls}])
 
     task, old, members = Deployed(), asking("old", "a"), Deploys(History(1), "one").members
-    first = task.asked(old)
+    deploy = members(old)["deploy"]
+    first = task.made(old, deploy=deploy | {"key": "with its made-up values", "renamed": deploy["key"]})
     task.made(call())
     task.rerun()
     assert task.kept(asking("new", "b")) == [first]
-    looked_for = members(asking("new", "a").unrenamed)["deploy"]["key"]
-    assert with_older_key(members(old), old)["deploy"]["key"] == looked_for
 
 
 @pytest.mark.parametrize(

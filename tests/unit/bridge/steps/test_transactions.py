@@ -21,7 +21,7 @@ def row(key, origin):
 
 
 def ask(recorded, key, held=None, words=()):
-    return recorded.next(Statement(TARGET, "A", [key], words, is_inside=True), held)
+    return recorded.next(Statement(TARGET, "A", key, words, is_inside=True), held)
 
 
 def follow(recorded, *keys):
@@ -67,7 +67,7 @@ def loaded(*groups, sends=True, begins_at=0):
 def results(recorded, key, database="A"):
     """Takes every read of one statement."""
     found = []
-    while (held := recorded.next(Statement(TARGET, database, [key]), None)) is not None:
+    while (held := recorded.next(Statement(TARGET, database, key), None)) is not None:
         found.append(recorded.end(held, commits=True).rows[0][1])
     return found
 
@@ -78,7 +78,7 @@ def test_a_recorded_write_stands_for_one_with_other_values_only_after_an_operato
     intent["label"] = "SQL INSERT INTO orders"
     review = intent | {"call": 3, "key": "collides:1", "label": "SQL duplicate"}
     recorded, _ = loaded(group, [(3, review), (4, {"phase": "answer", "call": 3, "status": 200})] * is_done)
-    statement = Statement(TARGET, "A", ["new"], is_inside=True)
+    statement = Statement(TARGET, "A", "new", is_inside=True)
 
     assert recorded.resembled(statement, None, "INSERT INTO others") == ""
     assert recorded.resembled(statement, None, "INSERT INTO orders") == "collides:1"
@@ -93,7 +93,7 @@ def test_a_tests_copy_of_a_write_stands_for_the_same_statements_with_other_value
     recorded, _ = loaded(*groups, sends=False)
 
     def adopted(key, summary, held=None):
-        found = recorded.adopt(Statement(TARGET, "A", [key], is_inside=True), held, summary)
+        found = recorded.adopt(Statement(TARGET, "A", key, is_inside=True), held, summary)
         return found and ask(recorded, key, held)
 
     assert adopted("new", "INSERT INTO others") is None
@@ -109,7 +109,7 @@ def test_a_tests_copy_stands_for_a_write_after_a_query_with_other_values(is_held
     intent |= {"label": "SQL INSERT INTO orders", "copied": {}}
     recorded, _ = loaded(group, sends=False)
     held = ask(recorded, "insert") if is_held else None
-    statement = Statement(TARGET, "A", ["new"], is_inside=True)
+    statement = Statement(TARGET, "A", "new", is_inside=True)
 
     assert recorded.resembled(statement, held, "INSERT INTO orders") == ""
     assert recorded.adopt(statement, held, "INSERT INTO orders").call == 1
@@ -357,14 +357,12 @@ def test_an_unrecorded_write_is_not_repeated_beside_a_replayed_one_on_its_tables
     assert [is_held(["users"]), is_held(["orders"], run=2)] == [False] * 2
 
 
-def test_an_older_recording_matches_with_its_comments_and_a_replayed_one_by_its_keys():
+def test_a_replayed_transaction_matches_by_its_keys():
     def identified(**members):
         request = {"target": TARGET, "fresh": "", "xid": "", "summary": "", "statements": [], "values": ["a"]}
         return transaction.identify(request | members, CallContext(), [])
 
-    assert identified(values=["a -- b"]).masked_key in identified(older_values=["a -- b"]).other_keys
     assert identified(replayed_keys=["k", "m"]).key == "k"
-    assert [loaded(each)[0].has_older(TARGET) for each in (write(1), write(1, verbs=[]))] == [True, False]
     assert [loaded(write(1))[0].has_had(each) for each in (TARGET, "sql:/other.db")] == [True, False]
 
 
@@ -400,4 +398,4 @@ def test_a_rerun_may_leave_out_a_finished_write_that_only_creates_tables(stateme
 )
 def test_a_resumed_run_reads_live_unless_a_replayed_write_concerns_the_table(plan, words, is_replayed):
     recorded, _ = loaded(reads(1, "q"), write(2, "insert"), [(4, {"phase": "resume", "call": 0, **plan})])
-    assert (recorded.next(Statement(TARGET, "A", ["q"], words), None) is not None) == is_replayed
+    assert (recorded.next(Statement(TARGET, "A", "q", words), None) is not None) == is_replayed

@@ -245,14 +245,13 @@ def test_a_secret_draw_is_no_name_in_an_outline():
     assert "5f3a9c2e" not in json.dumps(outline(call({"codes": {"5f3a9c2e": 1}}, secrets=["5f3a9c2e"])))
 
 
-def test_a_reading_counts_in_an_effect_but_an_older_recording_still_matches():
+def test_a_reading_counts_in_an_effect():
     def at(second, **options):
         return call([f"INV-{second}", TASK], varying=[str(second), TASK], **options)
 
     first, second = at(1700000001, exact=True), at(1700000002, exact=True)
 
     assert first.masked_key not in (second.masked_key, *second.other_keys)
-    assert at(1700000001).masked_key in second.other_keys
     assert (
         at(1700000001, exact=True, method="GET").masked_key == at(1700000002, exact=True, method="GET").masked_key
     )

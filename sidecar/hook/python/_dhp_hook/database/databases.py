@@ -116,10 +116,7 @@ class Database:
     Attributes:
         identity: tells it from another at the same address.
         replays: earlier runs have left transactions on it.
-        is_older: an older hook has recorded those.
     """
-
-    is_older = False
 
     def __init__(self, target: str, identity: str, *, replays: bool) -> None:
         self.target, self.identity, self.replays = target, identity, replays

@@ -42,14 +42,13 @@ class Entry:
     Attributes:
         operation: is kept only while the database has not been sent it.
         text: all that tells it from others.
-        older: the same with its comments, as older hooks had it; "" if it has none.
     """
 
-    __slots__ = ("ids", "key", "older", "operation", "result", "statement", "text")
+    __slots__ = ("ids", "key", "operation", "result", "statement", "text")
 
     def __init__(self, statement: sql.Statement, operation: Operation | None, text: str, ids: list[str]) -> None:
         self.statement, self.operation, self.text, self.ids = statement, operation, text, ids
-        self.key, self.result, self.older = key_of(text), "", ""
+        self.key, self.result = key_of(text), ""
 
     @property
     def is_query(self) -> bool:
@@ -145,12 +144,10 @@ class Share:
         times = ("{}T{}.{}".format(*each).removesuffix(".000000") for each in {*_TIME.findall(text)})
         text += "".join(f"\n{each} {each}+00:00" for each in times)
         text += "".join(f"\n{id_}" for each in entries for id_ in each.ids)
-        has_older = any(each.older for each in entries)
         return self.request(
             "commit", mode=mode, id=self._id, xid="", statements=shown, replayed_keys=self.replayed_keys,
             rows=self._rows(entries) if mode == "live" and self.is_whole else None,
             values=[_value_of(each.text) for each in entries],
-            older_values=[_value_of(each.older or each.text) for each in entries if has_older],
             tables=sorted({name for each in entries for name in each.statement.tables}),
             verbs=sorted({verb for each in entries for verb in _VERBS & each.statement.words}),
             summary=first.statement.shown, fresh=fresh.header(self.run, "", text.encode()),

@@ -36,7 +36,7 @@ from .drivers import (
     to_json,
     to_sorted_json,
 )
-from .statements import Entry, Share, key_of
+from .statements import Entry, Share
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -166,7 +166,7 @@ class Link:
             self._note_without_run(statement)
             return await self._run_without_run(statement, operation)
         database = None if kind in _ALWAYS_SENT else await self._open(run, operation)
-        if database is None or self._is_exempt_setup(database):
+        if database is None or self._is_exempt_setup():
             return await self._run(operation)
         is_open = is_open or operation.begins
         kind = sql.STREAM if kind == sql.READ and not self.impure.isdisjoint(statement.words) else kind
@@ -193,14 +193,14 @@ class Link:
         """Returns the database if no replay has a bearing on a query, which then needs none of the checks."""
         if (known := run.databases) is None or known.aliases or known.unstored or _aliases or self._lost:
             return None
-        if opens_cache.get() or (statement.bare and run.rerun) or not self.impure.isdisjoint(statement.words):
+        if opens_cache.get() or not self.impure.isdisjoint(statement.words):
             return None
         database: Database | None = known.opened.get(self._key)
         return None if database is None or database.replays else database
 
-    def _is_exempt_setup(self, database: Database) -> bool:
+    def _is_exempt_setup(self) -> bool:
         """Returns whether a library is opening its cache, and reports that to the gate."""
-        if is_setup := opens_cache.get() and not database.is_older:
+        if is_setup := opens_cache.get():
             reports.report("address", self._target, ["cache_setup"])
         return is_setup
 
@@ -352,10 +352,7 @@ class Link:
                 operation.swap(own, run.databases.aliases.setdefault(own, _aliases[own]))
             entry = self._entry(run, statement, operation)
         text = timings.as_recorded(run, entry.text) if statement.kind in (sql.WRITE, sql.MAY_WRITE) else entry.text
-        entry = entry if text == entry.text else Entry(statement, operation, text, entry.ids)
-        if statement.bare and run.rerun:
-            entry.older = self._entry(run, statement._replace(bare=""), operation).text
-        return entry
+        return entry if text == entry.text else Entry(statement, operation, text, entry.ids)
 
     def _entry(self, run: runs.Run, statement: sql.Statement, operation: Operation) -> Entry:
         """The A2A server gives a re-run's task another id, so that id does not count; see ``aliases``."""
@@ -388,7 +385,7 @@ class Link:
         )
         if "passes" in answer:
             return opened.setdefault(self._key, None)
-        database.identity, database.is_older = answer["database"], answer.get("is_older", False)
+        database.identity = answer["database"]
         run.databases.ids.update(answer.get("ids", ()))
         while "query" in answer:
             found = await postgres.value_of(driver, answer["query"])
@@ -530,7 +527,7 @@ class Link:
         """Gives an entry its recorded result, if it has one."""
         statement = entry.statement
         answer = await share.ask(
-            operation, "next", key=entry.key, older_key=entry.older and key_of(entry.older),
+            operation, "next", key=entry.key,
             words=[] if statement.tables else sorted(statement.words), writes=share.run.databases.writes,
             is_live=share.is_live, is_inside=share.is_open, is_query=statement.is_query,
             ensures=sorted(statement.words) if statement.ensures else [], summary=statement.shown,

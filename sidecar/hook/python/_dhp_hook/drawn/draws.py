@@ -413,12 +413,7 @@ def fetch_ids(run: runs.Run) -> None:
         if (draws := of(run)) is not None:
             draws.fetch()
         answer = variables.parse(proxy.fetch("/.dhp/ids", run.token).decode())
-        ids, run.watched = dict(answer["ids"]), answer.get("watched", [])
-        # An edit may move another call to a line, so a line counts only for an id that has no other key.
-        named = {each for key, each in ids.items() if key.startswith(runs.BY_SITE)}
-        run.recorded = {
-            key: each for key, each in ids.items() if key.startswith(runs.BY_SITE) or each not in named
-        }
+        run.recorded, run.watched = dict(answer["ids"]), answer.get("watched", [])
     except Exception as error:
         run.recorded = run.recorded or {}
         text = f"a re-run makes new ids, because the recorded ones cannot be fetched: {type(error).__name__}"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from .. import proxy
 from ..lazy import TYPE_CHECKING, Any, Lazy
-from ..runs import BY_SITE
 from . import start
 
 if TYPE_CHECKING:
@@ -50,7 +49,7 @@ def header(run: Run, url: str, body: bytes, headers: str = "", *, is_call: bool 
     server_ids = {key: each for key, each in server_ids.items() if each[:8] in starts or each[:8] in headers}
     listed.update({"server_ids": server_ids} if server_ids else {})
     room = HEADER_BYTES_MAX * 3 // 4 - len(json.dumps(listed))
-    keys = sorted(found, key=lambda each: not each.startswith(BY_SITE))  # older hooks' keys if there is room
+    keys = [*found]
     for index in range(max(len(keys), len(varying))):  # in turns, so that neither kind crowds the other out
         for key in keys[index : index + 1]:
             if (room := room - len(key) - len(found[key]) - 6) >= 0:

@@ -82,12 +82,12 @@ def replayed(run: runs.Run, new: str) -> str:
         if len(run.unnamed) >= UNNAMED_MAX:
             name_pending(run)
         return new
-    older = keys.next_keys(run)
+    by_site = keys.next_keys(run)
     if run.rerun and run.recorded is None:  # in a child process
         draws.fetch_ids(run)
-    names = _of_process(run, older)
+    names = _of_process(run, by_site)
     with runs.lock:
-        found = ((run.recorded or {}).get(each) for each in (*names, *older))
+        found = ((run.recorded or {}).get(each) for each in (*names, *by_site))
         chosen = next((each for each in found if each and each not in run.given), new)
         if chosen != new:
             run.given.add(chosen)

@@ -9,7 +9,6 @@ from itertools import islice
 from .. import runs
 from ..lazy import TYPE_CHECKING, Any, Iterator, Lazy
 from ..patching import PACKAGES, caller, locals_of
-from ..runs import BY_SITE
 
 if TYPE_CHECKING:
     from . import sites
@@ -17,6 +16,8 @@ else:
     sites = Lazy("drawn.sites")
 
 FRAMES_MAX = 4
+BY_SITE = "s"
+"""Begins the key of an id."""
 PLAIN = frozenset((str, int, float, bool, list, tuple, dict))
 _SCHEDULERS = ("asyncio.", "concurrent.", "threading", "anyio.", "multiprocessing.", "runpy")
 _INLINED = ("<listcomp>", "<setcomp>", "<dictcomp>")
@@ -154,25 +155,20 @@ def next_scope(run: runs.Run) -> str:
     with runs.lock:
         place = digest(frames)
         count = run.counters[place] = run.counters.get(place, -1) + 1
-    return "_".join(f"{digest([each, place])}-{count}" for each in (run.scope or "__").split("_"))
+    return "_".join(f"{digest([each, place])}-{count}" for each in (run.scope or "_").split("_"))
 
 
 def keys_at(run: runs.Run, frame: Any, directory: str) -> list[str]:
     """Returns the keys of some code: where it is, with which values, and how often it has been there.
 
     The first key has the values as they are, and the second has them without the working directory: a path may
-    come from a replayed answer or from today's checkout. The third, by line numbers, is that of older hooks.
+    come from a replayed answer or from today's checkout.
     """
     frames = [*islice(_callers(frame), 2 * FRAMES_MAX)]
-    lines = [
-        (each.f_code.co_filename.rpartition("/")[2], each.f_code.co_name, each.f_lineno, _arguments(each))
-        for each in frames[:FRAMES_MAX]
-    ]
-    exact, moved, old = run.scope.split("_") if run.scope else ("", "", "")
+    exact, moved = run.scope.split("_") if run.scope else ("", "")
     places = [
         BY_SITE + digest([exact, *_sites(frames, "")]),
         BY_SITE + digest([moved, *_sites(frames, directory)]),
-        digest([old, *lines]),
     ]
     with runs.lock:
         run.counters.update({each: run.counters.get(each, -1) + 1 for each in places})

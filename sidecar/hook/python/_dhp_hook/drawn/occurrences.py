@@ -179,9 +179,7 @@ def sources_of(sources: dict[Any, Any], texts: Iterable[str]) -> dict[str, Any]:
 
 def in_question(run: runs.Run, sources: dict[Any, Any], text: str) -> dict[str, Any]:
     """Returns the libraries' ids and clock readings in a question, by key. Its answer will name them."""
-    ids = search.ids_in(
-        text, [(key, each) for key, each in run.ids.copy().items() if key.startswith(runs.BY_SITE)]
-    )
+    ids = search.ids_in(text, [*run.ids.copy().items()])
     others = [each for each in sources.copy() if type(each) is str and len(each) >= 2 * PREFIX and each in text]
     found = {key: each for key, each in ids.items() if each not in run.given and each not in run.own_ids}
     return found | sources_of(sources, [*others, *search.readings_in(run, text)])
