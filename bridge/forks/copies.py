@@ -15,12 +15,6 @@ from bridge.a2a.protocol.dialect import WORKING
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.calls.identity.keys import Effect
 from bridge.calls.stored.ledger import (
-    BRANCH_FORMAT,
-    COMMANDS_FORMAT,
-    FORMAT_ENTRY,
-    GATE_FORMAT,
-    STEPS_FORMAT,
-    STORES_FORMAT,
     CallPhase,
     step_of,
 )
@@ -31,7 +25,6 @@ from bridge.jsontext import Json, parse_stored, write
 from bridge.lifecycle.envelope import MessageKey, task_id
 from bridge.review import DONE
 from bridge.steps.history import History
-from bridge.steps.kinds.catalog import KINDS
 from bridge.steps.kinds.value import READ_KINDS, DrawnValues
 from bridge.steps.model import Outcome
 from bridge.steps.records import Recording
@@ -164,7 +157,7 @@ class Copy:
         self, original: Original, step: int = 0, only: Collection[int] | None = None, *, calls_only: bool = False,
         with_waits: bool = False,
     ) -> None:  # fmt: skip
-        self._calls_only, self._with_waits, self._has_failures = calls_only, with_waits, False
+        self._calls_only, self._with_waits = calls_only, with_waits
         self.has_marks = not calls_only
         self._original, self._step = original, step or len(original.entries) + 1
         self._values_end = self._step
@@ -216,7 +209,6 @@ class Copy:
                 drafts += self._decisions(body)
             elif entry.kind is Kind.CALL and entry.seq <= files_end:
                 drafts += self._files(entry, body)
-        drafts += self._formats(has_values=bool(values))
         marks = valid_marks(original.entries) if self.has_marks else ()
         drafts += (Draft(Kind.CALL, write(self._mark(each))) for each in marks)
         if messages:
@@ -232,15 +224,6 @@ class Copy:
 
     def _mark(self, body: Json) -> Json:
         return body | {"run": 0, "forked": True}
-
-    def _formats(self, *, has_values: bool) -> Iterator[Draft]:
-        if has_values or any(each.is_optional for each in self.kept.values()):
-            yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STEPS_FORMAT}))
-        formats = {KINDS[each.kind].format for each in self.kept.values() if each.kind in KINDS} - {0}
-        original = {each.get("format", 0) for each in self._original.calls.values()}
-        formats |= original & {STORES_FORMAT, GATE_FORMAT, BRANCH_FORMAT}
-        for number in sorted(formats):
-            yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": number}))
 
     def _about_commands(self, position: int, body: Json) -> Iterator[Draft]:
         """Yields the entry that makes a command an effect, or says what was left of it before the fork's step."""
@@ -262,9 +245,6 @@ class Copy:
     def _followed(self, body: Json) -> Iterator[Draft]:
         """Yields the entries that make a failure before the fork's step happen again."""
         if body["call"] in self.kept and body["call"] < self._step and self.kept[body["call"]].is_followed:
-            if not self._has_failures:
-                self._has_failures = True
-                yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STEPS_FORMAT}))
             yield Draft(Kind.CALL, write(body | {"call": self.positions[body["call"]], "copied": {}}))
 
     def _call(self, position: int, body: Json) -> Json:
@@ -331,10 +311,7 @@ class Copy:
         return max(ends)
 
     def _files(self, entry: Entry, body: Json | None) -> Iterator[Draft]:
-        if body is None or body["phase"] == CallPhase.UNPROTECTED or "more" in body:
-            yield Draft(Kind.CALL, entry.body or b"")
-        elif body["phase"] == CallPhase.IGNORED:
-            yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": COMMANDS_FORMAT}))
+        if body is None or body["phase"] in (CallPhase.UNPROTECTED, CallPhase.IGNORED) or "more" in body:
             yield Draft(Kind.CALL, entry.body or b"")
         elif body["phase"] == CallPhase.FILES:  # no directory is in this state because of the fork
             yield Draft(Kind.CALL, write(body | {"base": self.positions[body["base"]], "directory": ""}))

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from bridge.calls.stored.ledger import CHOSEN_ID_ENTRY, REVIEW_ENTRY, CallLedger
+from bridge.calls.stored.ledger import FORMAT, REVIEW_ENTRY, CallLedger, CallPhase, check_format
 from bridge.errors import BrokenChain, IllegalTransition
 from bridge.journal import NO_FENCE, REVIEWS, TERMINAL, UNLOADED, Entry, Fence, Kind, Tip, check_link, genesis
 from bridge.jsontext import parse_stored
@@ -69,6 +69,7 @@ class Handoff:
         coverage: what its runs have done that no recording covers.
         sender: whether the first message's sender has seen the task's id.
         place: its last place in the queue; None if it has never waited there.
+        has_format: the journal has this release's ``FORMAT_ENTRY``.
         accepted: an agent has named a task for one of its runs.
         called: the newest request to an agent has led to a recorded call.
         is_unsent: the newest run ``announces`` its message, and neither that record nor the hook's has followed.
@@ -107,6 +108,7 @@ class Handoff:
     coverage: Coverage = field(default_factory=Coverage)
     sender: Sender = field(default_factory=Sender, kw_only=True)
     place: Place | None = None
+    has_format: bool = field(default=False, kw_only=True)
     accepted: bool = False
     called: bool = False
     is_unsent: bool = field(default=False, kw_only=True)
@@ -380,10 +382,10 @@ def _review(handoff: Handoff, entry: Entry, body: Body) -> None:
 
 
 def _call(handoff: Handoff, entry: Entry, body: Body) -> None:
-    if body == CHOSEN_ID_ENTRY and handoff.calls is None:
-        return
-    if body == REVIEW_ENTRY:
-        handoff.coverage.asks_review = True
+    if body.get("phase") == CallPhase.FORMAT:
+        check_format(body["format"])
+        handoff.has_format |= body["format"] == FORMAT
+        handoff.coverage.asks_review |= body == REVIEW_ENTRY
         return
     if body.get("phase") == "exempt":
         handoff.coverage.exemptions |= dict.fromkeys(map(tuple, body["uses"]))

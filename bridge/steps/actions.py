@@ -19,10 +19,9 @@ class Action:
 
 @dataclass(frozen=True, slots=True)
 class Append(Action):
-    """Appends an entry that nothing waits for, after raising the journal to ``format`` if that is given."""
+    """Appends an entry that nothing waits for."""
 
     body: Json
-    format: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from math import inf
 from typing import Any, Final
 
 from bridge.calls.identity.keys import Effect
-from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, STEPS_FORMAT, UNKNOWN_EFFECT, CallPhase, step_of
+from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, UNKNOWN_EFFECT, CallPhase, step_of
 from bridge.jsontext import Json
 from bridge.step_kinds import StepKind
 from bridge.steps import actions as do
@@ -116,7 +116,7 @@ class Machine:
             members = self._failures.pop(recording, None)
             if members is not None and not (recording.replaced or recording.is_followed):
                 recording.note_followed(members)
-                yield do.Append({"phase": CallPhase.FOLLOWED, "call": recording.call, **members}, STEPS_FORMAT)
+                yield do.Append({"phase": CallPhase.FOLLOWED, "call": recording.call, **members})
 
     def _on_output(self, _: on.Output, __: Facts) -> Actions:
         """Output may be older than a hang-up, which may be a death."""
@@ -262,7 +262,7 @@ class Machine:
             yield from self._on_dropped(event, facts)
         else:  # as on the loser of a race: the agent has made the effect again
             if request.phase is Phase.WAITING:
-                yield do.Append(self._replayed(request) | {"failure": True}, STEPS_FORMAT)
+                yield do.Append(self._replayed(request) | {"failure": True})
             self._close(request)
             earlier.saw_failure, self._failures[earlier] = False, {"waited_ms": facts.now_ms - request.asked_ms}
             history.note_failed_again(earlier)

@@ -322,7 +322,7 @@ def command_steps(entries: Sequence[Entry]) -> list[Json]:
 
 def _call(body: Json) -> str:
     if body == REVIEW_ENTRY:
-        return "a re-run after an unrecorded use waits for a review (format 9)"
+        return "a re-run after an unrecorded use waits for a review"
     if "format" in body:
         return f"recorded in format {body['format']} from here on"
     if "change" in body:

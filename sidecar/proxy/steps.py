@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from http import HTTPStatus
 from typing import NamedTuple
@@ -288,7 +288,7 @@ class OpenStep:
             intent["call"] = self.journal.next_position
         intent.pop("parent", None)
         intent |= ({"use": self.use} if self.use else {}) | self.held_members
-        self.journal.append_intent(self.call, self.performer.annotate(self, intent))
+        self.journal.append_intent(self.performer.annotate(self, intent))
         await self.run.stop()
         return in_review()
 
@@ -473,7 +473,7 @@ class OpenStep:
             self.run.uses.begin_round()
         try:
             try:
-                await self.journal.committed(self.journal.append_intent(self.call, intent))
+                await self.journal.committed(self.journal.append_intent(intent))
             except CallRefused:
                 live.append(Outcome.FAILED, {"reason": "not sent"})
                 raise
@@ -524,9 +524,6 @@ class LiveStep:
         step = self.step
         self.settled.set()
         self.stop_waiting()
-        with suppress(CallRefused):
-            if private and not {"text", "base64"}.isdisjoint(private):
-                step.journal.require_format()
         try:
             position = step.journal.append(self.pending.finish(outcome, members).entry, private)
         except CallRefused:

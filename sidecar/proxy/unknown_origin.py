@@ -91,7 +91,7 @@ class UnattributedEffects:
                     intent = rules.intent(run.task, run.number, position, step, origin)
                     intents.append((run, position))
                     self._sent.setdefault(run.token, set()).add(origin)
-                    await journal.committed(journal.append_intent(call, intent | members))
+                    await journal.committed(journal.append_intent(intent | members))
         except (CallRefused, StoreError):
             await self._note(intents, {"phase": CallPhase.FAILED, "reason": "not sent"})
             raise

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from bridge.calls.identity.keys import COMMANDS, Effect
-from bridge.calls.stored.ledger import COMMANDS_FORMAT, CallPhase, content_of
+from bridge.calls.stored.ledger import CallPhase, content_of
 from bridge.lifecycle.coverage import NOT_SEEN, SEEN_LATE
 from bridge.protection import writes_files_again
 from bridge.step_kinds import StepKind, kind_of_entry
@@ -311,7 +311,6 @@ def _append_unrecorded(journal: CallJournal, use: str) -> int:
     """Appends such an effect's intent and its failure, and returns the position of the first."""
     run = journal.run
     log.info("task %s: a command may not be recorded: %s", run.task, use, extra={"task": run.task, "fence": 0})
-    journal.require_format(COMMANDS_FORMAT)
     position = journal.next_position
     step = Step(
         COMMANDS, "RUN (not recorded)", Effect.ONCE, key := f"unrecorded:{position}", key, kind=StepKind.COMMAND

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Self
 
 from bridge.calls.identity.local_output import LocalOutput
-from bridge.calls.stored.ledger import DIVERGED, STEPS_FORMAT, STORED_SESSION, WORKSPACE
+from bridge.calls.stored.ledger import DIVERGED, STORED_SESSION, WORKSPACE
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
 from bridge.steps.actions import Progress
@@ -127,10 +127,8 @@ class StepDriver:
             match action:
                 case do.Verdict(request):
                     self._pending[request].put(action)
-                case do.Append(body, number):
+                case do.Append(body):
                     with suppress(CallRefused):  # the run is lost, and its next step is refused
-                        if number:
-                            self._journal.require_format(number)
                         self._journal.append(body, may_wait=True)
                 case _:
                     assert isinstance(action, do.SetTimer)
@@ -312,7 +310,6 @@ class StepDrivers:
                 is_diverged = verdict.entries and all(entry["reason"] == DIVERGED for entry in verdict.entries)
                 if is_diverged and await driver.start_over():
                     return False
-                journal.require_format(STEPS_FORMAT)
                 for entry in verdict.entries:
                     journal.append(entry)
                 return False

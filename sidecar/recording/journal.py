@@ -8,27 +8,21 @@ from contextlib import suppress
 from copy import deepcopy
 from http import HTTPStatus
 
-from bridge.calls.identity.keys import Call
 from bridge.calls.services.children import Progress
 from bridge.calls.spend import Spend, unmetered
 from bridge.calls.stored.deltas import Text
 from bridge.calls.stored.ledger import (
-    FORMAT,
-    FORMAT_ENTRY,
-    GATE_FORMAT,
-    STEPS_FORMAT,
     CallLedger,
     CallPhase,
     step_of,
 )
 from bridge.calls.stored.requests import StoredRequest, StoredRequests
-from bridge.calls.stored.storage import PRIVATE, needs_format_2
-from bridge.journal import Draft, Kind
+from bridge.calls.stored.storage import PRIVATE
+from bridge.journal import Kind
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.push import Outbox, children_body
 from bridge.lifecycle.states import TRANSITIONS
 from bridge.steps.history import READ_KINDS, History
-from bridge.steps.kinds.catalog import KINDS
 from sidecar.errors import SecretUnreadable, SidecarError
 from sidecar.ports import Clock, EntryReader, Sealer
 from sidecar.records import Json
@@ -101,12 +95,12 @@ class CallJournal:
 
     @property
     def next_position(self) -> int:
-        """The position of the next entry.
+        """The position of the next ``call`` entry.
 
         Raises:
             CallRefused: the run may no longer write.
         """
-        return self._writable().handoff.tip.seq + 1
+        return self._writable().next_call_position
 
     @property
     def ledger(self) -> CallLedger | None:
@@ -130,11 +124,10 @@ class CallJournal:
 
     def expect_children(self, *, cancels: bool) -> None:
         """Prepares for a child's intent. With ``cancels``, the outbox cancels the children if the task fails."""
-        self.require_format()
         journal = self._writable()
         outbox = journal.handoff.push or Outbox()
         if cancels and not outbox.has_children:
-            journal.write([outbox.draft(self.next_position, children_body(open_=True))])
+            journal.write([outbox.draft(journal.handoff.tip.seq + 1, children_body(open_=True))])
 
     async def note_child(self, call: int, progress: Progress) -> None:
         """Commits a child's id and state.
@@ -243,7 +236,7 @@ class CallJournal:
             public["sealed"] = self._sealer.seal(secret)
         if "session" in secret:
             public["in_session"] = True
-        position = self._writable().write([Draft(Kind.CALL, write(public))], may_wait=may_wait)
+        position = self._writable().write_calls(write(public), may_wait=may_wait)
         if (
             body["phase"] == CallPhase.REPLAYED
             and (ledger := self.ledger)
@@ -252,18 +245,12 @@ class CallJournal:
             self.run.owner.on_children()
         return position
 
-    def append_intent(self, call: Call, intent: Json) -> int:
+    def append_intent(self, intent: Json) -> int:
         """Like ``append``, for an ``intent`` or ``held`` entry."""
         position = self.append(intent)
         if "child" in intent:
             self.run.owner.on_children()
-        if "transaction" in intent:
-            position = self.require_format(GATE_FORMAT) or position
-        if number := KINDS[call.kind].format:
-            return self.require_format(number) or position
-        if "optional" in intent:
-            return self.require_format(STEPS_FORMAT) or position
-        return self.require_format() or position if needs_format_2(call, intent) else position
+        return position
 
     def request_member(
         self, request: StoredRequest, text: Text | None, bytes_max: int, task_bytes_max: int
@@ -273,13 +260,6 @@ class CallJournal:
         return self.run.requests.member(
             self.next_position, request, max(0, min(room, bytes_max) // _CHARACTER_BYTES), text
         )
-
-    def require_format(self, number: int = FORMAT) -> int:
-        """Keeps older sidecars from taking the task over. Returns the position of the entry, if one was needed."""
-        ledger = self._writable().handoff.calls
-        if ledger is not None and (number <= ledger.format or number in ledger.further_formats):
-            return 0
-        return self.append(FORMAT_ENTRY | {"format": number})
 
     async def committed(self, position: int | None = None) -> None:
         """Waits until a position (default: the newest) is committed, and the task's ownership is certain.

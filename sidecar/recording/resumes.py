@@ -10,9 +10,9 @@ from typing import Protocol
 
 from bridge.a2a.reconciliation.narration import Said
 from bridge.calls.identity.keys import Effect
-from bridge.calls.stored.ledger import FORMAT_ENTRY, RESUME_FORMAT, CallPhase
+from bridge.calls.stored.ledger import CallPhase
 from bridge.forks.killed_runs import KilledJournal, Parsed
-from bridge.journal import CONTENT_BEGINS, TERMINAL, Draft, Kind
+from bridge.journal import CONTENT_BEGINS, TERMINAL, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.protection import review_of_repeats
 from bridge.resume import bookkeeping
@@ -133,10 +133,10 @@ class Resumes:
         if not (self._env.compares_prompts(handoff) or handoff.cut):
             await journal.written()
             entries = await self._plan(journal, from_answer=from_answer)
-        for body in entries and [FORMAT_ENTRY | {"format": RESUME_FORMAT}, *entries]:
-            journal.write([Draft(Kind.CALL, write(body))])
+        for body in entries:
+            journal.write_calls(write(body))
         if handoff.calls.unattributed and handoff.calls.review() is None:
-            journal.write([Draft(Kind.CALL, write(resume_entry(handoff.attempts, review={})))])
+            journal.write_calls(write(resume_entry(handoff.attempts, review={})))
         return handoff.calls.review() is None
 
     async def _plan(self, journal: OwnedJournal, *, from_answer: bool) -> list[Json]:
@@ -169,8 +169,7 @@ class Resumes:
             loops = TaskLoops(decompress)
         review = review_of_repeats(handoff, work, loops, places, from_turn=from_turn)
         if review is not None:
-            bodies = FORMAT_ENTRY | {"format": RESUME_FORMAT}, resume_entry(handoff.attempts, review=review)
-            journal.write([Draft(Kind.CALL, write(body)) for body in bodies])
+            journal.write_calls(write(resume_entry(handoff.attempts, review=review)))
         return review is None
 
     async def effects(self, task: str) -> dict[str, int]:
@@ -344,7 +343,6 @@ class RunResume:
 
     def _note(self, **members: object) -> None:
         with suppress(CallRefused):
-            self._journal.require_format(RESUME_FORMAT)
             self._journal.append(resume_entry(self._run.number, **members))
 
     def _may_start_over(self) -> bool:

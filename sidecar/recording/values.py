@@ -7,7 +7,6 @@ import logging
 from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 
 from bridge.calls.identity.keys import Call
-from bridge.calls.stored.ledger import GATE_FORMAT, STEPS_FORMAT
 from bridge.journal import CONTENT_BEGINS, Kind
 from bridge.jsontext import parse_stored
 from bridge.steps.actions import Progress
@@ -51,7 +50,7 @@ class ValueJournal:
             values |= self._journal.opened(body).get("left", {})
         self._secrets.add(self._run.user, self._run.token, self._values.given_marks())
         if process and self._run.journal is not None:  # so that a restarted sidecar gives them to no other
-            self._append(self._values.body(process))
+            self._journal.append(self._values.body(process))
         return {"process": process, "values": values, "longest_wait_ms": self._values.waits_of(process).longest_ms}
 
     def record(self, report: Report, call: Call | None = None) -> None:
@@ -63,7 +62,7 @@ class ValueJournal:
         for body, private in (
             self._values.record(report, call, run.conversation.previous, waits) if run.journal is not None else ()
         ):
-            self._append(body, private)
+            self._journal.append(body, private)
 
     def pace(self, process: str, pending: Collection[str], progress: Progress, *, is_idle: bool) -> Json:
         """Returns ``Waits.rests`` and ``Waits.held``. If ``rests`` is None, the hook never asks again."""
@@ -90,7 +89,7 @@ class ValueJournal:
     async def refuse(self, report: Report, call: Call) -> None:
         """Starts a review in place of such a call. Returns once the agent's reaction cannot end the task."""
         self._warn(call.label, _REUSED)
-        self._append(self._values.body(report.process, refused=call.label))
+        self._journal.append(self._values.body(report.process, refused=call.label))
         await self._halt()
 
     async def refuse_shared(self, secrets: Sequence[Replayed], call: Call) -> None:
@@ -102,13 +101,13 @@ class ValueJournal:
         """Appends the entry that asks for a review of a call or an output with other tasks' secrets."""
         self._warn(label, f"holds a secret that was replayed to task {secrets[0].task}")
         marks = sorted(mark for each in secrets for mark in each.marks)
-        self._append(self._values.body("", refused=label, shared=True), {"marks": marks})
+        self._journal.append(self._values.body("", refused=label, shared=True), {"marks": marks})
 
     def check_output(self, event: Json, label: str) -> bool:
         """Returns whether an event may be shown. Otherwise the journal asks for a review."""
         entries = self._values.check_output(event, label)
         for body in entries:
-            self._append(body, {"marks": body.pop("marks")} if "marks" in body else None)
+            self._journal.append(body, {"marks": body.pop("marks")} if "marks" in body else None)
         if is_refused := any("refused" in each for each in entries):
             self._warn(label, _REUSED)
         return not is_refused
@@ -117,8 +116,7 @@ class ValueJournal:
         """Returns whether a re-run may begin after an unrecorded use. Otherwise the journal asks for a review."""
         entries = self._values.check_unrecorded(use)
         for body in entries:
-            self._journal.require_format(GATE_FORMAT)
-            self._append(body)
+            self._journal.append(body)
         return not entries
 
     async def may_encrypt(self) -> bool:
@@ -149,10 +147,6 @@ class ValueJournal:
             run.owner.halt("")
         await wait_for_event(run.detached, HALT_S)
 
-    def _append(self, body: Json, private: Json | None = None) -> None:
-        self._journal.require_format(STEPS_FORMAT)
-        self._journal.append(body, private)
-
     async def load(self) -> None:
         """Reads the values of earlier runs, once."""
         async with self._run.loading:
@@ -160,7 +154,7 @@ class ValueJournal:
                 return
             await self._journal.committed()
             ledger = self._journal.ledger
-            has_values = self._run.journal is None or (ledger is not None and ledger.format >= STEPS_FORMAT)
+            has_values = self._run.journal is None or (ledger is not None and ledger.has_values)
             inherited = self._secrets.restored_for(self._run.user) if self._run.number > 1 else []
             reading = self._entries(has_secrets=bool(inherited))
             entries = [each async for each in reading] if has_values or inherited else []

@@ -17,7 +17,7 @@ from bridge.a2a.task.journal_fold import message_of
 from bridge.admission import REPLAYED_AGENT, Exempt, Verb, as_journalled, is_declared
 from bridge.advice import repeatable_option
 from bridge.calls.services.coding_agents import is_coding_agent
-from bridge.calls.stored.ledger import OPEN_QUESTION, STORED_SESSION, STORES_FORMAT, CallLedger, CallPhase
+from bridge.calls.stored.ledger import OPEN_QUESTION, STORED_SESSION, CallLedger, CallPhase
 from bridge.errors import FormatNewer
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import Json, parse_stored
@@ -137,7 +137,7 @@ class TaskRecord:
     @property
     def may_share_context(self) -> bool:
         """Whether a database, a service or a coding agent may hold something under the context's id."""
-        has_stored = self.calls.format >= STORES_FORMAT or (self.names_context and bool(self.calls.affected))
+        has_stored = self.calls.has_stores or (self.names_context and bool(self.calls.affected))
         return self.has_coding_agent or (has_stored and not self.calls.has_volatile_session)
 
     @property

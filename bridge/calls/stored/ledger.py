@@ -8,7 +8,7 @@ may hold a secret are encrypted together in ``sealed``.
   ``replaces`` it. With ``origin``, the effect may be another task's, and is in the journal of each task that may
   have made it. Its ``request`` is described in ``requests``. With ``optional``, a re-run need not make it.
   ``bridge.steps.deploys`` describes ``deploy`` and ``outdated``, and ``bridge.step_kinds`` its ``kind``.
-  ``identity.start_values`` describes ``started``, which needs no newer format.
+  ``identity.start_values`` describes ``started``.
 - ``held``: the call was not sent, and waits for an operator.
 - ``answer``: the complete answer, or with ``omitted`` the reason why it is not stored. A stream that goes on after
   its content is complete is stored ``again`` at its end. A command that ``left_nothing`` has changed no file.
@@ -39,10 +39,9 @@ may hold a secret are encrypted together in ``sealed``.
   coding agent, and it ``withdraws`` an ``effect`` that was only a write to its own files. See ``SessionFiles``.
 - ``mark``: a framework is about to use a session in a store that outlives its process; see ``sessions``. A
   ``doubt`` that is ``of`` such a session, or of a shared ``history``, asks for its review. Both are about no call.
-  One ``of`` the ``task`` has its ``review``; see ``bridge.lifecycle.sender``. It needs ``RESUME_FORMAT``.
-- ``memory``: a framework keeps a session in its process's memory. About no call, and needs no newer format.
-- ``closed``: the agent has closed an MCP ``session``; see ``bridge.steps.sessions``. About no call, and needs
-  no newer format.
+  One ``of`` the ``task`` has its ``review``; see ``bridge.lifecycle.sender``.
+- ``memory``: a framework keeps a session in its process's memory. About no call.
+- ``closed``: the agent has closed an MCP ``session``; see ``bridge.steps.sessions``. About no call.
 - ``grant``: the state of an OAuth grant, and the digests of some of its ``tokens``; see ``identity.grants``.
 - ``reads``: transactions that are open or wrote nothing; see ``bridge.steps.kinds.transaction``. About no call.
 - ``values``: random values and clock readings; see ``bridge.steps.kinds.value``. It is about no call.
@@ -88,65 +87,14 @@ FILES_TARGET: Final = "--workspace"
 """Stands for the files among the targets that a sidecar must record to run a task again."""
 MISSES_KEPT: Final = 20
 
-FORMAT: Final = 2
+FORMAT: Final = 12
+"""Precedes a task's first ``call`` entry of this release. A sidecar leaves a task with a higher number alone.
+
+Release 0.6.0 reads up to 11. Raise it in a release whose entries the release before would misread.
+"""
 FORMAT_ENTRY: Final = {"phase": "format", "call": 0, "format": FORMAT, "usage": None}
-"""Keeps older sidecars from taking a task over: they know no versions, but fail on this ``usage``."""
-FILES_FORMAT: Final = 3
-"""The format of a task whose files are saved. A reader of format 2 would run it again on changed files."""
-FORK_FORMAT: Final = 4
-"""The format of a fork. A reader of format 3 would repeat the effects of its original."""
-KEPT_FORMAT: Final = 5
-"""The format of a task with a ``kept`` snapshot. A reader of format 4 would undo the changes in it."""
-STEPS_FORMAT: Final = 6
-"""The format of a run that went on from a failure or a drawn value. A reader of format 5 replays neither.
-
-A retry of a dead letter has it too: such a reader would let it skip the effects that it has inherited. So has a
-task with an ``optional`` call: such a reader would expect that call, and never replay it.
-"""
-COMMANDS_FORMAT: Final = 7
-"""The format of a task with a recorded command. A reader of format 6 would run the command again.
-
-So has a task that leaves out git-ignored files: such a reader would move them aside in a restore.
-"""
-STORES_FORMAT: Final = 8
-"""The format of a task with a recorded transaction, mail or session. A reader of format 7 would repeat those."""
-REVIEW_FORMAT: Final = 9
-"""The format of a task that has run under ``--unrecorded review``. A reader of format 8 would not ask.
-
-It changes no other entry, so it implies none of the formats below it.
-"""
-REVIEW_ENTRY: Final = FORMAT_ENTRY | {"format": REVIEW_FORMAT}
-GATE_FORMAT: Final = 10
-"""The format of a task with any of these, which a reader of format 9 would misread. It implies no other format.
-
-- a model call whose loose keys leave out made-up values, and the ``handles`` of its answer;
-- a ``grant`` whose refresh token has been superseded;
-- a transaction that is open, marks its plain queries, or says how to tell that its database has lost it;
-- a series of reads;
-- a secret that an operator has kept, although the task has made an unrecorded use;
-- an ``agent`` entry, and the commands inside that step;
-- an unrecorded use that such a reader takes for harmless.
-"""
-CHOSEN_ID_FORMAT: Final = 11
-"""The format of a task whose client chose its id. A reader of format 10 would send its messages without the id.
-
-It implies no other format.
-"""
-CHOSEN_ID_ENTRY: Final = FORMAT_ENTRY | {"format": CHOSEN_ID_FORMAT}
-BRANCH_FORMAT: Final = 11
-"""The format of a task with a model call whose loose keys leave out a branch, which format 10 would miss.
-
-Also that of a task with an effect that format 10 takes for harmless, and would send again.
-"""
-NODE_SQLITE_FORMAT: Final = 11
-"""The format of a task whose Node agent has a recorded SQLite file. Format 10's hook would repeat its writes."""
-RESUME_FORMAT: Final = 12
-"""The format of a task that resumes, or whose requests are spliced. Format 11 would repeat the skipped rounds.
-
-Also that of a task with a Redis step. Format 11 cannot read the states of its keys.
-"""
-NEWEST_FORMAT: Final = 12
-"""A task with a higher format is left to newer sidecars. The last release knows the formats up to 11."""
+REVIEW_ENTRY: Final = FORMAT_ENTRY | {"format": 9}
+"""The stored mark of a task that has run under ``--unrecorded review``."""
 
 _KNOWN: Final = ("task", "state")
 _NOT_ATTEMPTED: Final = frozenset({501, 503})
@@ -190,6 +138,12 @@ class CallPhase(StrEnum):
     DECIDED = "decided"
     RESUME = "resume"
     BOOKS = "books"
+
+
+def check_format(number: int) -> None:
+    """Raises FormatNewer if only a newer release can read the entries after a ``format`` entry."""
+    if number > FORMAT:
+        raise FormatNewer(f"its calls are recorded in format {number}; upgrade this sidecar")
 
 
 def step_of(call: int) -> str:
@@ -239,8 +193,8 @@ class CallLedger:
         has_written: the agent itself has written a file without a workspace.
         has_lasting_session: the agent's framework has used a session store that outlives the agent's process.
         has_volatile_session: the agent's framework has used a session store that is known to be in memory.
-        format: the format of the entries from here on.
-        further_formats: the task's formats from ``REVIEW_FORMAT`` on, each of which implies no other.
+        has_values: a run has drawn a value or read a clock.
+        has_stores: a run has used a database, a mail server or a framework's stored session.
         has_calls: a call was sent or held. Otherwise the entries are only about files.
         has_loop: a model call that offers tools has a checkpoint, so a re-run can resume.
         resumed: the body of the last ``resume`` entry that a run has begun with, or None.
@@ -266,7 +220,7 @@ class CallLedger:
     affected: set[str] = field(default_factory=set)
     children: dict[str, Json] = field(default_factory=dict)
     child_targets: set[str] = field(default_factory=set)
-    format: int = 1
+    has_values: bool = False
     local_change: str = ""
     has_written: bool = False
     unrecorded: set[str] = field(default_factory=set)
@@ -275,7 +229,7 @@ class CallLedger:
     has_volatile_session: bool = False
     has_calls: bool = False
     is_copying: bool = False
-    further_formats: frozenset[int] = frozenset()
+    has_stores: bool = False
     rules: dict[tuple[str, str], str | None] = field(default_factory=dict)
     grants: set[str] = field(default_factory=set, kw_only=True)
     coding_agents: set[str] = field(default_factory=set, kw_only=True)
@@ -323,8 +277,10 @@ class CallLedger:
             and "copied" not in body
         ):
             self._note_drift(body)
+        self.has_values |= phase == CallPhase.VALUES
+        self.has_stores |= _uses_store(body)
         if phase == CallPhase.FORMAT:
-            self._note_format(body["format"])
+            check_format(body["format"])
         elif phase == CallPhase.FORK:
             self._is_fork, self.is_copying = True, "copying" in body
         elif phase == CallPhase.AGENT:
@@ -376,14 +332,6 @@ class CallLedger:
             self.saved_tokens += used_in + used_out
         elif phase in (CallPhase.ANSWER, CallPhase.FAILED):
             self._end(step, body)
-
-    def _note_format(self, number: int) -> None:
-        if number > NEWEST_FORMAT:
-            raise FormatNewer(f"its calls are recorded in format {number}; upgrade this sidecar")
-        if number >= REVIEW_FORMAT:
-            self.further_formats |= {number}
-        else:
-            self.format = number
 
     def _note_resume(self, body: Mapping[str, Any]) -> None:
         self.books.update(body.get("places", ()))
@@ -554,6 +502,14 @@ class CallLedger:
             first = found.setdefault(child, {name: each[name] for name in ("step", "call", "task")})
             first["state"] = each["state"]
         return [*found.values()]
+
+
+def _uses_store(body: Mapping[str, Any]) -> bool:
+    phase = body.get("phase")
+    if phase in (CallPhase.INTENT, CallPhase.HELD):
+        return kind_of_entry(body) in (StepKind.SQL, StepKind.MAIL)
+    is_of_session = phase == CallPhase.DOUBT and body.get("of") in ("session", "history")
+    return is_of_session or phase in (CallPhase.READS, CallPhase.MARK)
 
 
 def _mark(step: str, body: Mapping[str, Any]) -> Json:

@@ -33,25 +33,6 @@ PRIVATE: Final = (
 
 _NOT_STORED: Final = ("date", SESSION_HEADER)
 _SHORTEST_ID: Final = 8
-# Format 1 compared no headers. That does no harm to a call that has only these headers.
-_COMMON_HEADERS: Final = frozenset(
-    {
-        "accept",
-        "accept-language",
-        "content-type",
-        "sec-fetch-mode",
-        "mcp-protocol-version",
-        "mcp-method",
-        "mcp-name",
-    }
-)
-
-
-def needs_format_2(call: Call, intent: Mapping[str, Any]) -> bool:
-    """Whether a reader of format 1 could take this call for another, or would lose what a re-run needs."""
-    if any(name in intent for name in ("origin", "replaces", *PRIVATE)):
-        return True
-    return call.api not in MODELS and not _COMMON_HEADERS.issuperset(call.headers)
 
 
 def stored_answer(  # noqa: PLR0913

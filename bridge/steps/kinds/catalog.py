@@ -7,7 +7,6 @@ from typing import Final, NamedTuple, Protocol
 
 from bridge.advice import CREDENTIALS, ENVIRONMENT, SERVER_ARGUMENTS
 from bridge.calls.identity.keys import Call
-from bridge.calls.stored.ledger import COMMANDS_FORMAT, RESUME_FORMAT, STORES_FORMAT
 from bridge.jsontext import Json
 from bridge.step_kinds import StepKind
 from bridge.steps.kinds import child, command, function, http, mcp, model, transaction
@@ -43,13 +42,11 @@ class Row(NamedTuple):
     """One kind of step.
 
     Attributes:
-        format: the format of a task with such a step, which keeps older sidecars from repeating it; or 0.
         caller: tells an operator what its ``caller_keys`` stand for.
         in_words: says how a request's body differs from its recording at some paths; "" leaves that to ``drift``.
     """
 
     rules: KindRules
-    format: int = 0
     caller: str = CREDENTIALS
     in_words: Callable[[object, Sequence[str]], str] = lambda _body, _paths: ""
 
@@ -61,10 +58,10 @@ KINDS: Final = {
     StepKind.CHILD: Row(child),
     StepKind.STDIO: Row(mcp, caller=SERVER_ARGUMENTS),
     StepKind.FUNCTION: Row(function),
-    StepKind.COMMAND: Row(command, COMMANDS_FORMAT, ENVIRONMENT),
-    StepKind.SQL: Row(transaction, STORES_FORMAT, in_words=transaction.in_words),
-    StepKind.MAIL: Row(http, STORES_FORMAT),
-    StepKind.REDIS: Row(http, RESUME_FORMAT),
+    StepKind.COMMAND: Row(command, ENVIRONMENT),
+    StepKind.SQL: Row(transaction, in_words=transaction.in_words),
+    StepKind.MAIL: Row(http),
+    StepKind.REDIS: Row(http),
     StepKind.CONNECTION: Row(http),
 }
 

@@ -47,8 +47,7 @@ from bridge.admission import (
     may_hold_question,
 )
 from bridge.calls.identity.keys import COMMANDS
-from bridge.calls.stored.ledger import GATE_FORMAT, CallPhase
-from bridge.protection import is_effect
+from bridge.calls.stored.ledger import CallPhase
 from bridge.resume.bookkeeping import is_database_client
 from bridge.resume.losses import is_preventable
 from sidecar.agent_side.files import resolved
@@ -412,8 +411,6 @@ class Gate:
     async def _write_outside(self, use: Use, rule: str, may_store: bool, journal: CallJournal) -> None:
         if not rule and use.verb in FILE_VERBS and not self._has_room(journal.run, use, rule):
             use, may_store = Use(Verb.WROTE, FURTHER_FILES), True
-        if not rule and not is_effect(use.verb, use.target, self._side.home or home()):
-            journal.require_format(GATE_FORMAT)
         if not rule or self._has_room(journal.run, use, rule):
             await journal.note_outside(use.verb, use.target, may_store, rule)
 

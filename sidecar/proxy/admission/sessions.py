@@ -16,7 +16,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from bridge.calls.stored.ledger import STORES_FORMAT, CallPhase
+from bridge.calls.stored.ledger import CallPhase
 from bridge.calls.stored.sessions import UNATTRIBUTED, UNREADABLE, is_read, notes_for, valid_marks
 from bridge.workspace.tree import escaped
 from sidecar.proxy.admission.attribution import Attribution
@@ -104,7 +104,6 @@ class StoredSessions:
             if ledger is None or not ledger.has_volatile_session:
                 journal.append({"phase": CallPhase.MEMORY, "call": 0})
         else:
-            journal.require_format(STORES_FORMAT)
             body = {"phase": CallPhase.MARK, "call": 0, "run": run.number, "turn": len(handoff.inputs)}
             await journal.committed(journal.append(body, {"notes": _notes(request)}))
         return {}
@@ -120,7 +119,6 @@ class StoredSessions:
     async def _review(self, journal: CallJournal, reason: str) -> None:
         run, reason = journal.run, escaped(reason)
         log.warning("task %s: %s", run.task, reason, extra={"task": run.task, "fence": 0})
-        journal.require_format(STORES_FORMAT)
         journal.append({"phase": CallPhase.DOUBT, "call": 0, "reason": reason, "of": "session"})
         await run.stop()
         raise in_review()

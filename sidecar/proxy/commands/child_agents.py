@@ -21,7 +21,7 @@ from bridge.calls.identity.keys import Effect
 from bridge.calls.services.coding_agents import name_of, program_of
 from bridge.calls.services.own_files import names_of, own_directory, session_root
 from bridge.calls.stored.commands import Result
-from bridge.calls.stored.ledger import GATE_FORMAT, CallPhase
+from bridge.calls.stored.ledger import CallPhase
 from bridge.steps.kinds.command import is_declared
 from bridge.steps.orders import names_session, script_of
 from bridge.workspace.tree import escaped, unescaped
@@ -47,7 +47,6 @@ def _key_of(programs: Sequence[str], script: str = "") -> str:
 def note_engine(journal: CallJournal, programs: Sequence[str]) -> None:
     """Journals an engine that no task has started, because a re-run may start it. Raises ``CallRefused``."""
     if journal.ledger is None or _key_of(programs) not in journal.ledger.coding_agents:
-        journal.require_format(GATE_FORMAT)
         journal.append({"phase": CallPhase.AGENT, "call": 0, "program": _key_of(programs)})
 
 
@@ -144,7 +143,6 @@ class ChildSession(CommandSession):
         entry |= {"program": self._key} if self._has_tools else {}
         if withdraws := self._has_tools and self._uses == self._doubtful_uses > 0:
             entry["withdraws"], self._uses, self._doubtful_uses = True, 0, 0
-        journal.require_format(GATE_FORMAT)
         await journal.committed(journal.append(entry))
         if is_own and self._step is not None:
             self._note_agent(self._step, withdraws=withdraws)

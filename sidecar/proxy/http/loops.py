@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 
 from bridge.calls.content.streams import events_of
-from bridge.calls.stored.ledger import RESUME_FORMAT, content_of
+from bridge.calls.stored.ledger import content_of
 from bridge.jsontext import write
 from bridge.resume.loops import OTHER
 from bridge.resume.plan import MEMORY
@@ -114,7 +114,6 @@ class LoopCall:
         sent = await resume.for_provider(self._requests, self._request, lambda: self.read())  # noqa: PLW0108
         if self._is_signed or sent.body == self._request.body:
             return request
-        step.journal.require_format(RESUME_FORMAT)
         self._is_spliced, content = True, write(sent.request)
         step.sent = sent.request, content
         return replace(request, body=content, headers=without(request.headers, "content-encoding"))

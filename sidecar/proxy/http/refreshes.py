@@ -18,7 +18,7 @@ from weakref import WeakValueDictionary
 from bridge.calls.identity.grants import Grant, Issued, digest_of, presented_token, with_token
 from bridge.calls.identity.keys import Call, Effect
 from bridge.calls.identity.principals import fingerprint
-from bridge.calls.stored.ledger import GATE_FORMAT, UNKNOWN_EFFECT, CallPhase, content_members, content_of
+from bridge.calls.stored.ledger import UNKNOWN_EFFECT, CallPhase, content_members, content_of
 from bridge.jsontext import parse_stored, write
 from bridge.steps.model import Outcome, Step
 from sidecar.errors import SecretUnreadable, StoreError
@@ -156,7 +156,6 @@ class Refreshes:
         if answers:
             raise CallRefused("not_recorded", "its refresh token is spent, and the next is lost; authorize again")
         step = Step(call.target, call.label, Effect.NONE, key, key, is_optional=True)
-        journal.require_format(GATE_FORMAT)
         intent = history.intent(run.task, journal.next_position, step, "", None)
         words = "its refresh token may be spent, and the next one is not known; with --done, the refresh fails"
         journal.append(
@@ -194,8 +193,6 @@ class Refreshes:
         for journal in map(self._steps.journal, self._attribution.runs_of("")):
             if journal.run in runs or (journal.ledger and grant.name in journal.ledger.grants):
                 with suppress(CallRefused):  # a run that is lost, or only restores an earlier turn
-                    if grant.sealed:
-                        journal.require_format(GATE_FORMAT)
                     written.append((journal, journal.append(entry)))
         for journal, position in written:
             with suppress(CallRefused):

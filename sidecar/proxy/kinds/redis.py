@@ -33,7 +33,7 @@ from typing import Any
 from bridge.advice import OWN_QUEUE
 from bridge.calls.content.streams import events_of
 from bridge.calls.identity.keys import Call, CallRules, Effect, is_declared
-from bridge.calls.stored.ledger import DIVERGED, RESUME_FORMAT, CallPhase, content_of
+from bridge.calls.stored.ledger import DIVERGED, CallPhase, content_of
 from bridge.jsontext import object_at, write
 from bridge.resume.bookkeeping import place_of
 from bridge.step_kinds import StepKind
@@ -258,7 +258,6 @@ class RedisCall(FunctionCall):
         key = f"held:{journal.next_position}"
         held = step.identity._replace(effect=Effect.NONE, key=key, masked_key=key)
         intent = step.driver.history.intent(run.task, journal.next_position, held, "", None)
-        journal.require_format(RESUME_FORMAT)
         journal.append(intent | {"phase": CallPhase.HELD, "reason": DIVERGED, "use": reason, "outline": {}})
         await run.stop()
         raise in_review()

@@ -43,7 +43,7 @@ from bridge.calls.content.answers import operator_answer
 from bridge.calls.identity.fresh import Fresh
 from bridge.calls.identity.keys import DATABASES, Effect
 from bridge.calls.services.apis import Api
-from bridge.calls.stored.ledger import DIVERGED, GATE_FORMAT, NODE_SQLITE_FORMAT, STORES_FORMAT, CallPhase
+from bridge.calls.stored.ledger import DIVERGED, CallPhase
 from bridge.journal import Kind
 from bridge.jsontext import object_at, write
 from bridge.resume.bookkeeping import counters, inserted_by, only_counts, writes_of
@@ -109,7 +109,7 @@ class RunTransactions:
     async def _load(self) -> None:
         async with self._loading:
             ledger = self._journal.ledger
-            if not self._is_loaded and (self._run.journal is None or (ledger and ledger.format >= STORES_FORMAT)):
+            if not self._is_loaded and (self._run.journal is None or (ledger and ledger.has_stores)):
                 await self._journal.committed()
                 async for position, body in self._journal.calls(
                     CallPhase.INTENT, CallPhase.ANSWER, CallPhase.READS, CallPhase.RESUME
@@ -121,8 +121,6 @@ class RunTransactions:
 
     def _append(self, members: Json) -> None:
         if members and self._run.journal is not None:
-            self._journal.require_format(STORES_FORMAT)
-            self._journal.require_format(GATE_FORMAT)
             body = {"phase": CallPhase.READS, "call": 0, "run": self._run.number, **members}
             self._journal.append(body, may_wait=True)
 
@@ -163,7 +161,6 @@ class RunTransactions:
             was_unrecorded = ("used", DRIVER + request["driver"]) in uses and not request.get("is_noted")
             if was_unrecorded and not self.recorded.has_had(target):
                 return {"passes": True}
-            self._journal.require_format(NODE_SQLITE_FORMAT)
         if request["is_new"]:
             self.recorded.give_up_others(target, database)
         await self.check_file(request)
@@ -337,7 +334,6 @@ class RunTransactions:
             raise CallRefused("not_recorded", reason)
         if await self._driver.start_over(may_skip=reason != transaction.OTHER_DATABASE):
             raise fenced()
-        journal.require_format(STORES_FORMAT)
         key = key or f"held:{journal.next_position}"
         step = Step(target, label, Effect.NONE, key, key, kind=StepKind.SQL)
         intent = history.intent(run.task, journal.next_position, step, "", None)

@@ -26,11 +26,9 @@ from bridge.a2a.protocol.dialect import (
 from bridge.a2a.protocol.faults import error_object
 from bridge.a2a.reconciliation.notices import OTHER_AGENT, REPLAY, TRANSCRIPT
 from bridge.a2a.turns.overlap import OverlapFilter
-from bridge.calls.stored.ledger import CHOSEN_ID_ENTRY, FORMAT_ENTRY, RESUME_FORMAT, REVIEW_ENTRY
-from bridge.journal import Draft, Kind
+from bridge.calls.stored.ledger import REVIEW_ENTRY
 from bridge.jsontext import write
 from bridge.lifecycle import answered
-from bridge.lifecycle.chosen_ids import chosen_id
 from bridge.lifecycle.sender import doubt_entry
 from bridge.lifecycle.states import State
 from bridge.run import actions as do
@@ -159,10 +157,8 @@ class AgentOperations:
         if not is_bound_already:
             journal.write([bound], self._viewer.row)
         if self._env.config.reviews_unrecorded and not journal.handoff.coverage.asks_review:
-            journal.write([Draft(Kind.CALL, write(REVIEW_ENTRY))])
+            journal.write_calls(write(REVIEW_ENTRY))
         if request.starts_run:
-            if chosen_id(journal.handoff.dispatched):
-                journal.write([Draft(Kind.CALL, write(CHOSEN_ID_ENTRY))])
             self._follow_ups.begin_run()
             self._process = self._agent.process
             self._earlier = await self._open_context(request)
@@ -279,8 +275,7 @@ class AgentOperations:
         handoff = self._journal.handoff
         doubt = self._env.doubt_of(handoff)
         if doubt and run.is_wanted and handoff.state is State.RUNNING and not run.halting:
-            bodies = FORMAT_ENTRY | {"format": RESUME_FORMAT}, doubt_entry(doubt)
-            self._journal.write([Draft(Kind.CALL, write(body)) for body in bodies])
+            self._journal.write_calls(write(doubt_entry(doubt)))
             await run.stop()
         return bool(doubt)
 

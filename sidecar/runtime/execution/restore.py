@@ -24,9 +24,8 @@ from bridge.a2a.turns.conversation import TaskTurns, Transcript, with_transcript
 from bridge.a2a.turns.repeats import TaskRecord
 from bridge.a2a.turns.resume import as_opening
 from bridge.a2a.turns.shared_history import Sample, Served
-from bridge.calls.stored.ledger import FORMAT_ENTRY, STORES_FORMAT, CallLedger
+from bridge.calls.stored.ledger import CallLedger
 from bridge.forks.retries import RETRY
-from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.states import State
@@ -245,7 +244,7 @@ class ConversationRestorer:
                 )
                 return self._begins_at_answer and not await self.splices.plan_from_answer()
         if doubt:
-            self._journal.write([Draft(Kind.CALL, write(doubt))])
+            self._journal.write_calls(write(doubt))
         self.watched_files = [name for verb, name in uses if verb == repeats.APPENDED]
         self._own_obstacle = repeats.own_obstacle(own, self._repeatable)
         return doubt is not None
@@ -382,7 +381,7 @@ class ConversationRestorer:
     async def _opened_context(self, relay: Relay) -> str:
         """Returns ``TaskRecord.opened_context`` for a run that repeats the task from its first message."""
         handoff, is_resumed = self._journal.handoff, self._agent.link.durable or relay.run.shown.from_turn
-        has_rows = handoff.calls is not None and handoff.calls.format >= STORES_FORMAT
+        has_rows = handoff.calls is not None and handoff.calls.has_stores
         if is_resumed or handoff.dispatched.get("context") or not has_rows:
             return ""
         return (await self._record(handoff.task_id, relay.ids.public_context)).opened_context
@@ -778,11 +777,7 @@ class ConversationRestorer:
         return not (await self._record(self._journal.task_id, "")).may_forget
 
     def _write_doubt(self, obstacle: str, *, is_shared: bool = True) -> None:
-        calls = self._journal.handoff.calls
-        is_older = calls is None or calls.format < STORES_FORMAT
-        doubt = shared_history.doubt_entry(obstacle, is_shared=is_shared)
-        bodies = [*[FORMAT_ENTRY | {"format": STORES_FORMAT}] * is_older, doubt]
-        self._journal.write([Draft(Kind.CALL, write(each)) for each in bodies])
+        self._journal.write_calls(write(shared_history.doubt_entry(obstacle, is_shared=is_shared)))
 
     # --- MCP sessions. -------------------------------------------------------------------------------------------
 

@@ -17,8 +17,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
+from bridge.calls.stored.ledger import FORMAT_ENTRY
 from bridge.consensus.quorum import Append, Appended, Refusal, Refused
 from bridge.journal import TERMINAL, Draft, Entry, Fence, Kind, Tip, chain
+from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import GIVEN_UP
 from sidecar import failpoints
@@ -180,6 +182,16 @@ class OwnedJournal:
         if self._offering is None:
             self._offer(batch, may_wait=may_wait)
         return self.handoff.tip.seq
+
+    def write_calls(self, *bodies: bytes, may_wait: bool = False) -> int:
+        """Like ``write``, for ``call`` entries. The first ones keep the previous release away from the task."""
+        bodies = bodies if self.handoff.has_format else (write(FORMAT_ENTRY), *bodies)
+        return self.write([Draft(Kind.CALL, body) for body in bodies], may_wait=may_wait)
+
+    @property
+    def next_call_position(self) -> int:
+        """The position at which ``write_calls`` would put its first body."""
+        return self.handoff.tip.seq + 1 + (not self.handoff.has_format)
 
     async def written(self, seq: int | None = None) -> bool:
         """Waits until a position (default: the newest) is committed. Returns False if the journal is lost."""

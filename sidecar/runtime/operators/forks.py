@@ -11,11 +11,9 @@ from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import message_of, submitted_event
 from bridge.calls.stored.ledger import (
     FILES_TARGET,
-    FORK_FORMAT,
     FORMAT_ENTRY,
     NOT_RECORDED_HERE,
     REVIEW_ENTRY,
-    STEPS_FORMAT,
     CallPhase,
     step_of,
 )
@@ -213,9 +211,9 @@ class Forks:
         key, known = fork_key(old), context or old.get("context")
         link = {"task": handoff.task_id, "began": old.get(FORK, {}).get("began", first.at), **link}
         start = max(await self._generations(old), default=-1) + 1
-        intent, intent_id, number = old["intent"], old["handoff"], FORK_FORMAT
+        intent, intent_id = old["intent"], old["handoff"]
         if RETRY in link:
-            intent, number = _with_reference(intent, public_id(handoff.task_id)), STEPS_FORMAT
+            intent = _with_reference(intent, public_id(handoff.task_id))
             intent_id = await asyncio.to_thread(handoff_id, intent)
         for generation in generations or range(start, start + BEGIN_TRIES):
             task = task_id(key, generation)
@@ -230,7 +228,7 @@ class Forks:
                 *self._claimer.first_entries(body, None, ready=False, given_up=False),
                 Draft(Kind.EVENT, write({"event": event})),
                 Draft(Kind.BOUND, write({"endpoint": "", "task": "", "context": ""})),  # calls need a binding
-                Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": number})),
+                Draft(Kind.CALL, write(FORMAT_ENTRY)),
                 Draft(Kind.CALL, write({"phase": CallPhase.FORK, "call": 0, "copying": True})),
             ]
             ids = {"taskId": task, "contextId": context}

@@ -14,11 +14,10 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from bridge.a2a.reconciliation.shown import ShownOutput
-from bridge.calls.stored.ledger import CHOSEN_ID_ENTRY, NEWEST_FORMAT
+from bridge.calls.stored.ledger import FORMAT
 from bridge.consensus.quorum import Append, Claim, Granted, Refusal, Refused
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from bridge.jsontext import write
-from bridge.lifecycle.chosen_ids import chosen_id
 from bridge.lifecycle.envelope import Intent
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import Outbox, with_default_id
@@ -62,16 +61,6 @@ def shown_in(entries: Sequence[Entry]) -> ShownOutput:
     return ShownOutput() if is_worker_journal(entries) else ShownOutput.fold(entries)
 
 
-def format_mark(dispatched: Json) -> list[Draft]:
-    """Returns the entries that keep older sidecars from a task whose client has chosen its id; else none.
-
-    Only a run can hold a format, so they begin one at no agent. The caller takes it back as ``unsent``.
-    """
-    run = {"endpoint": "", "task": "", "context": "", "fresh": True}
-    entries = [Draft(Kind.BOUND, write(run)), Draft(Kind.CALL, write(CHOSEN_ID_ENTRY))]
-    return entries if chosen_id(dispatched) else []
-
-
 class Claimer:
     """Creates and claims journals for this session."""
 
@@ -107,7 +96,7 @@ class Claimer:
                 "host": self._store.voter_id,
                 "boot": self._env.clock.boot,
                 "ms": int(self._env.clock.monotonic() * 1000),
-                "format": NEWEST_FORMAT,
+                "format": FORMAT,
             },
         }
 
@@ -135,11 +124,9 @@ class Claimer:
         if receiver is not None:
             drafts.append(Outbox().draft(len(drafts) + 1, with_default_id(receiver, body["task"])))
         if ready:
-            drafts += [self.new_run(), *format_mark(body)[1:]]
+            drafts.append(self.new_run())
         elif given_up:
-            drafts += (mark := format_mark(body))
             orphan_body: Json = {"reason": "context", "to": to} if to else {"reason": "no_agent_here"}
-            orphan_body |= {"unsent": True} if mark else {}
             drafts.append(Draft(Kind.ORPHANED, write({**orphan_body, "by": self._lease.name})))
         return drafts
 

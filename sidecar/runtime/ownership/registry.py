@@ -36,7 +36,7 @@ from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import READ_ENTRIES
 from sidecar.runtime.journals.streams import StreamHub
 from sidecar.runtime.journals.views import ViewBuilder
-from sidecar.runtime.ownership.claim import Claimer, LoadedHandoff, format_mark, shown_in
+from sidecar.runtime.ownership.claim import Claimer, LoadedHandoff, shown_in
 from sidecar.runtime.ownership.factory import OwnerFactory
 from sidecar.runtime.ownership.outbox import Outboxes
 from sidecar.runtime.ownership.owner import Owner, OwnerTable
@@ -114,11 +114,11 @@ class OwnerRegistry:
         event = submitted_event(task, context, message_of(body))
         viewer = self._new_viewer(TaskFold.from_task(event["task"]), call.caller, context)
         drafts = self._claimer.first_entries(body, call.receiver, ready=False, given_up=False)
-        drafts += [Draft(Kind.EVENT, write({"event": event})), *(mark := format_mark(body))]
+        drafts.append(Draft(Kind.EVENT, write({"event": event})))
         try:
             async with self.backlog.admission(call, context, home) as place, self._one_at_a_time(task):
                 reach("accept.before_commit")
-                drafts += queue_entries(place, self._lease.name, unsent=bool(mark))
+                drafts += queue_entries(place, self._lease.name)
                 created = await self._claimer.begin_journal(
                     task, drafts, viewer.current_row, [key, *rows_of_dispatch(body)]
                 )

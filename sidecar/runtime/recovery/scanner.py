@@ -681,7 +681,7 @@ class RecoveryScanner:
 
     async def _is_verified(self, handoff: Handoff) -> bool:
         """Returns False for a task that has never run if its dispatch does not prove its caller."""
-        is_bound = handoff.bound is not None and handoff.bound.get("endpoint") != ""  # see ``format_mark``
+        is_bound = handoff.bound is not None and handoff.bound.get("endpoint") != ""  # no agent began that run
         exempt = handoff.attempts or is_bound or handoff.task_id in self._of_workers
         return bool(exempt) or await self._ownership.is_verified(handoff, Kind.DISPATCHED, handoff.dispatched)
 

@@ -20,9 +20,9 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
-from bridge.calls.stored.ledger import COMMANDS_FORMAT, FILES_FORMAT, FORMAT_ENTRY, KEPT_FORMAT, CallPhase
+from bridge.calls.stored.ledger import CallPhase
 from bridge.errors import MalformedJson
-from bridge.journal import Draft, Kind
+from bridge.journal import Kind
 from bridge.jsontext import write
 from bridge.lifecycle.states import TRANSITIONS
 from bridge.workspace import content, excluded, git, ignored
@@ -114,9 +114,6 @@ class FileSource:
         """Returns whether the directory may be changed for the task."""
         return True
 
-    def require_format(self, number: int) -> None:
-        """Keeps sidecars that cannot read a format from taking the task over, if this source writes at all."""
-
     def append(self, bodies: Sequence[bytes]) -> int:  # noqa: ARG002
         """Appends entries in one commit, and returns the position of the last.
 
@@ -175,24 +172,17 @@ class FileJournal(FileSource):
             await self.owned.written()
             self.history = await read_history(self.store, self.owned.task_id)
 
-    def require_format(self, number: int) -> None:
-        """See ``FileSource.require_format``. Raises as ``append`` does."""
-        if not self.is_writable:
-            raise WorkspaceError("the run has been stopped")
-        if (calls := self.owned.handoff.calls) is None or calls.format < number:
-            self.owned.write([Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": number}))])
-
     def append(self, bodies: Sequence[bytes]) -> int:
         """See ``FileSource.append``."""
-        self.require_format(FILES_FORMAT)
-        last = self.owned.write([Draft(Kind.CALL, each) for each in bodies])
+        if not self.is_writable:
+            raise WorkspaceError("the run has been stopped")
+        last = self.owned.write_calls(*bodies)
         for position, body in enumerate(bodies, last - len(bodies) + 1):
             self.history.apply(position, Kind.CALL, body, int(time.time() * 1000))
         return last
 
     def leave_out(self, paths: Sequence[str]) -> None:
         """See ``FileSource.leave_out``."""
-        self.require_format(COMMANDS_FORMAT)
         body = {"phase": CallPhase.IGNORED, "call": 0, "run": self.owned.handoff.attempts}
         self.append([write(body | {"paths": [*map(escaped, paths)]})])
         text = "these git-ignored paths are not saved, because they would exceed workspace.bytes_max: %s"
@@ -454,8 +444,6 @@ class TaskFiles:
         known, places = history.excluded(base), dict(present[:PLACES_MAX])
         if moved := [path for path in {**known, **places} if known.get(path) != places.get(path)]:
             members["excluded"] = {escaped(path): places.get(path) for path in moved}
-        if "kept" in members:
-            self._journal.require_format(KEPT_FORMAT)
         times = newer(history.times(base), self.directory.times if times is None else times)
         self._append(snapshot_bodies(base, found, {"directory": self.marker.id, **members}, times))
         history.keep(history.at, tree)

@@ -30,9 +30,8 @@ async def calls(run):
     return [answers[0].content, answers[1].json(), answers[2].content]
 
 
-@pytest.mark.parametrize("old", ["a", "b"])
-async def test_ordinary_recordings_replay_across_releases(stage, upstream, release_0_6, monkeypatch, old):
-    run_from(release_0_6, old, monkeypatch)
+async def test_the_previous_releases_recordings_are_replayed(stage, upstream, release_0_6, monkeypatch):
+    run_from(release_0_6, "a", monkeypatch)
     async with (
         puppet_behind_sidecar(stage, upstream.url, name="a") as (first, owner),
         puppet_behind_sidecar(stage, upstream.url, name="b") as (second, _),
@@ -47,12 +46,11 @@ async def test_ordinary_recordings_replay_across_releases(stage, upstream, relea
         assert len(upstream.calls) == 3
 
 
-async def test_release_0_2_leaves_a_task_that_it_would_misread(stage, upstream, release_0_2, monkeypatch):
+async def test_release_0_6_leaves_a_task_that_it_would_misread(stage, upstream, release_0_6, monkeypatch):
     async def pay(run):
-        headers = {"dhp-run": run.headers["dhp-run"], "stripe-account": "a"}
-        return (await run.call("/shop/pay", {}, headers=headers)).content
+        return (await run.call("/shop/pay", {})).content
 
-    run_from(release_0_2, "b", monkeypatch)
+    run_from(release_0_6, "b", monkeypatch)
     async with (
         puppet_behind_sidecar(stage, upstream.url, name="a") as (first, owner),
         puppet_behind_sidecar(stage, upstream.url, name="b") as (second, old),
@@ -93,10 +91,10 @@ async def test_a_standby_that_does_not_record_asks_before_it_repeats_an_effect(s
 
 
 @pytest.mark.parametrize("on_postgres", [False, True])
-async def test_release_0_2_leaves_a_task_that_has_a_workspace(
-    stage, upstream, release_0_2, monkeypatch, request, on_postgres
+async def test_release_0_6_leaves_a_task_that_has_a_workspace(
+    stage, upstream, release_0_6, monkeypatch, request, on_postgres
 ):
-    run_from(release_0_2, "b", monkeypatch)
+    run_from(release_0_6, "b", monkeypatch)
     if on_postgres:
         stage.store_url = request.getfixturevalue("postgres_url")
     files = {"workspace": stage.directory / "files", "workspace__state_directory": stage.directory / "state"}

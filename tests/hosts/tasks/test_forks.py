@@ -99,8 +99,8 @@ async def test_a_fork_that_a_kill_has_cut_short_never_runs(stage, upstream):
         await stage.verify()
 
 
-async def test_release_0_2_leaves_a_fork(stage, upstream, release_0_2, monkeypatch):
-    run_from(release_0_2, "b", monkeypatch)
+async def test_release_0_6_leaves_a_fork(stage, upstream, release_0_6, monkeypatch):
+    run_from(release_0_6, "b", monkeypatch)
     async with (
         puppet_behind_sidecar(stage, upstream.url, name="a") as (first, owner),
         puppet_behind_sidecar(stage, upstream.url, name="b") as (second, old),

@@ -5,8 +5,6 @@ import json
 
 import pytest
 
-from bridge.calls.stored.ledger import CHOSEN_ID_ENTRY
-from bridge.jsontext import write
 from tests.integration.support.auth_modes import by_token
 from tests.integration.support.commands import command
 from tests.integration.support.picky_client import NOT_FOUND, Client, acted, code, new_id, picky
@@ -202,7 +200,6 @@ async def test_a_queued_task_keeps_its_id(stage):
     await client.send(first := new_id(), "hold")
     queued = await client.send(second := new_id(), "hello")
     assert (queued["id"], queued["status"]["state"]) == (second, "submitted")
-    assert write(CHOSEN_ID_ENTRY) in [each.body for each in await stage.journal(second)]  # 0.5.0 must not claim it
     stage.go()
     assert await client.until(second) == "hello"
     assert acted(stage) == [(first, "hold"), (second, "hello")]

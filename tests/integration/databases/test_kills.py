@@ -11,7 +11,6 @@ import psycopg
 import pytest
 
 from bridge.advice import COLLIDES
-from bridge.calls.stored.ledger import STORES_FORMAT
 from sidecar.testing.processes import wait_for
 from tests.integration.databases.conftest import Database
 from tests.integration.local.conftest import AGENT
@@ -63,7 +62,7 @@ async def test_a_committed_transaction_is_replayed_and_an_open_one_runs_again(ta
 
     assert await tasks.result(seen) == "[100, 1, 7]"
     assert (database.items, database.rows[1]) == (["tea", "cake"], [("ann", 7)])
-    assert (await tasks.handoff(seen)).calls.format == STORES_FORMAT
+    assert (await tasks.handoff(seen)).calls.has_stores
     assert "SQL UPDATE accounts SET balance = balance - ?" in await tasks.command("calls", seen.task_id)
     entries = [each.body for each in await tasks.stage.journal(seen.task_id) if each.kind == "call"]
     assert not [each for each in entries if b"'bob'" in each or b"'tea'" in each]

@@ -10,7 +10,6 @@ import pytest
 
 from bridge.a2a.turns.repeats import unrecorded_uses
 from bridge.advice import COLLIDES
-from bridge.calls.stored.ledger import NODE_SQLITE_FORMAT
 from sidecar.testing.processes import wait_for
 from tests import runtimes
 from tests.frameworks.environments import node_modules
@@ -86,7 +85,7 @@ async def test_a_program_sees_the_same_alone_live_and_replayed(tasks, file, agen
     assert tasks.noted("seen")[1] == alone
     assert file.rows == other.rows
     assert await uses(tasks, seen) == set()
-    assert NODE_SQLITE_FORMAT in (await tasks.handoff(seen)).calls.further_formats
+    assert (await tasks.handoff(seen)).calls.has_stores
 
 
 @each_driver

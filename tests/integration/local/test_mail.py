@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from bridge.calls.stored.ledger import STORES_FORMAT
 from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import free_port, wait_for
 from tests.frameworks.environments import node_modules
@@ -103,7 +102,7 @@ async def test_a_rerun_gets_each_outcome_and_sends_nothing(local, server, is_up)
         assert len(stored) < 100_000
         assert not [each for each in (PASSWORD.encode(), b64encode(PASSWORD.encode()), reset) if each in stored]
         calls = await calls_of(local, seen)
-        assert (calls.unrecorded, calls.format, calls.missed) == (set(), STORES_FORMAT, 0)
+        assert (calls.unrecorded, calls.has_stores, calls.missed) == (set(), True, 0)
     assert f"SMTP 127.0.0.1:{server.ports['tls']}#mail" in await local.command("calls", outcomes.task_id)
 
 
@@ -194,7 +193,7 @@ async def test_a_fork_sends_nothing_and_a_test_does_not_connect(local, server, m
         return "completed" in await local.stage.kinds(fork)
 
     await wait_for(has_completed, SLOW_S)
-    assert Handoff.fold(fork, await local.stage.journal(fork)).calls.format == STORES_FORMAT
+    assert Handoff.fold(fork, await local.stage.journal(fork)).calls.has_stores
     (file := local.stage.directory / "task.jsonl").write_text(await local.command("export", seen.task_id))
     connections = server.connections
     monkeypatch.setattr(commands, "ROOT", local.stage.directory)  # the directory that the test copies

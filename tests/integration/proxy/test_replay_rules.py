@@ -552,7 +552,7 @@ async def test_a_replayed_list_does_not_overrule_what_the_server_has_said_since(
     await its_run.call("/shop/changing", body)
     assert len(world.upstream.idempotency_keys()) == 1
     ledger = await world.finish(task, run)
-    assert (ledger.sent, ledger.replayed, ledger.format) == (1, 1, 6)
+    assert (ledger.sent, ledger.replayed) == (1, 1)
     assert (await world.finish(other, its_run)).sent == 1
 
 

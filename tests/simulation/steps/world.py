@@ -28,6 +28,7 @@ from sidecar.proxy.recorder import Recorder
 from sidecar.proxy.steps import AnswerUnusable
 from sidecar.recording.driver import StepDrivers
 from sidecar.runtime.agent_state.runs import Run, Turn
+from sidecar.runtime.journals.journal import OwnedJournal
 from tests.simulation.steps.programs import Agent, Targets
 from tests.simulation.steps.transactions import Hook, Server
 
@@ -83,12 +84,13 @@ class Journal:
     """The owner's journal and the store. Commits and reads take a moment."""
 
     spans, is_stalled = None, False
+    write_calls, next_call_position = OwnedJournal.write_calls, OwnedJournal.next_call_position
 
     def __init__(self, world):
         self._world, self.log, self.lost = world, [], asyncio.Event()
         self.handoff = SimpleNamespace(
             tip=SimpleNamespace(seq=0), calls=None, state=State.RUNNING, cancel=None, terminal=None, fork={},
-            cut=0, output=0, fence=NO_FENCE, attempts=0, coverage=Coverage(),
+            cut=0, output=0, fence=NO_FENCE, attempts=0, coverage=Coverage(), has_format=True,
         )  # fmt: skip
 
     def append(self, kind, body):

@@ -4,7 +4,6 @@ import re
 
 import pytest
 
-from bridge.calls.stored.ledger import CHOSEN_ID_ENTRY, CallLedger
 from bridge.errors import BrokenChain
 from bridge.lifecycle.chosen_ids import as_uuid, chosen_id, journal_id, public_id
 from bridge.lifecycle.envelope import handoff_id, intent_of_adopted, intent_of_message, verify_envelope
@@ -35,8 +34,3 @@ def test_an_envelope_has_the_id_that_its_message_chose():
     with pytest.raises(BrokenChain):
         verify_envelope(dispatched | {"task": "other"})
     assert not chosen_id({"intent": intent_of_adopted("t", {"messageId": "m"})})
-
-
-def test_the_format_implies_no_other():
-    (ledger := CallLedger()).apply(CHOSEN_ID_ENTRY)
-    assert ledger.format == CallLedger().format

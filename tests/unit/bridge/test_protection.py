@@ -9,7 +9,8 @@ from bridge.a2a.task.journal_fold import advance
 from bridge.a2a.turns.repeats import unreplayable_uses
 from bridge.admission import FORGETS, RULES, Basis
 from bridge.advice import advice
-from bridge.calls.stored.ledger import CHOSEN_ID_ENTRY, FORMAT_ENTRY, REVIEW_ENTRY, CallLedger
+from bridge.calls.stored.ledger import FORMAT, FORMAT_ENTRY, REVIEW_ENTRY, CallLedger
+from bridge.errors import FormatNewer
 from bridge.journal import Draft, Fence, Kind, chain
 from bridge.jsontext import write
 from bridge.lifecycle import answered
@@ -137,17 +138,17 @@ def test_a_declaration_spares_only_an_observed_run():
     assert review(FRESH, SEEN, repeatable=["*"])["unobserved"]
 
 
-def test_the_first_owners_choice_binds_later_ones_and_changes_no_other_format():
+def test_the_first_owners_choice_binds_later_ones():
     assert review(KNOWN, REDIS, is_asked=False) is None
     assert review(KNOWN, ASKS, REDIS, is_asked=False)["reason"] == "unrecorded"
     assert fold(KNOWN, ASKS).calls is None
-    (ledger := CallLedger()).apply(FORMAT_ENTRY)
-    ledger.apply(REVIEW_ENTRY)
-    assert ledger.format == FORMAT_ENTRY["format"]
 
 
-def test_the_mark_of_a_chosen_id_is_no_call():
-    assert fold(KNOWN, (Kind.CALL, CHOSEN_ID_ENTRY)).calls is None
+def test_a_format_is_no_call_and_a_newer_one_is_refused():
+    earlier, current = (fold(KNOWN, (Kind.CALL, FORMAT_ENTRY | {"format": number})) for number in (11, FORMAT))
+    assert (earlier.calls, earlier.has_format, current.calls, current.has_format) == (None, False, None, True)
+    with pytest.raises(FormatNewer):
+        fold(KNOWN, (Kind.CALL, FORMAT_ENTRY | {"format": FORMAT + 1}))
 
 
 def test_each_use_is_named_with_its_remedy():

@@ -17,7 +17,7 @@ from bridge.a2a.turns.repeats import (
     unrecorded_uses,
 )
 from bridge.a2a.turns.resume import as_opening
-from bridge.calls.stored.ledger import OPEN_QUESTION, STORES_FORMAT, CallLedger
+from bridge.calls.stored.ledger import OPEN_QUESTION, CallLedger
 from bridge.journal import Draft, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from tests.unit.bridge.a2a.support.reconcile_events import status
@@ -112,7 +112,7 @@ def test_a_context_is_shared_if_an_effect_or_a_database_may_have_its_id():
     def effect(text):
         return call("intent", label="POST", effect="once", target="shop", request=text)
 
-    shared = [effect("/sessions/ctx"), effect("a\nctx"), call("format", format=STORES_FORMAT)]
+    shared = [effect("/sessions/ctx"), effect("a\nctx"), call("reads")]
     assert [record(each).may_share_context for each in shared] == [True] * 3
     assert not record(effect("ctxs"), (Kind.CLAIMED, {})).may_share_context
     assert not record(*shared, call("memory")).may_share_context

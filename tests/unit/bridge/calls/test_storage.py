@@ -6,7 +6,7 @@ import pytest
 
 from bridge.calls.identity.keys import CallRules, describe
 from bridge.calls.stored.ledger import content_of
-from bridge.calls.stored.storage import echoed_content, echoed_headers, fits_request, needs_format_2, stored_answer
+from bridge.calls.stored.storage import echoed_content, echoed_headers, fits_request, stored_answer
 from bridge.journal import Kind
 from bridge.steps.playback import Playback
 
@@ -80,10 +80,3 @@ def test_echoed_ids_become_those_of_the_new_request_unless_the_body_is_binary(co
 
 def test_not_modified_answers_only_a_conditional_request():
     assert [fits_request({"status": 304}, each) for each in ({}, {"if-none-match": "a"})] == [False, True]
-
-
-def test_older_sidecars_may_take_over_only_what_they_read_correctly():
-    assert not needs_format_2(call(sent={"accept": "*/*", "authorization": "a"}), {})
-    assert not needs_format_2(call(*CHAT, sent={"anthropic-version": "1"}), {})
-    assert needs_format_2(call(sent={"stripe-account": "a"}), {})
-    assert needs_format_2(call(), {"origin": "a"})

@@ -6,7 +6,7 @@ import pytest
 
 from bridge.calls.identity.keys import CallRules, describe
 from bridge.calls.log import CallLog
-from bridge.calls.stored.ledger import FORMAT_ENTRY, STORES_FORMAT, CallLedger
+from bridge.calls.stored.ledger import CallLedger
 from bridge.calls.stored.requests import RequestWriter, StoredRequest, StoredRequests
 from bridge.forks.copies import GAP_MAX, Copy, Original, possible_forks
 from bridge.forks.retries import RetryCopy
@@ -236,13 +236,12 @@ def test_files_are_copied_up_to_the_last_replayed_call():
     assert History.of("", numbered(task.fork().drafts)).last.ends is None
 
 
-def test_a_fork_leaves_out_the_same_files_in_a_format_that_older_sidecars_refuse():
+def test_a_fork_leaves_out_the_same_files():
     task = Task()
     task.add(phase="ignored", run=1, paths=["out"])
     task.add(phase="files", changes=[], directory="d", base=0, begins="")
     drafts = task.fork().drafts
     assert [*History.of("", numbered(drafts)).left_out] == ["out"]
-    assert b'"format":7' in drafts[FIRST - 1][1]
 
 
 def test_the_clients_messages_before_the_step_are_addressed_to_the_fork():
@@ -285,7 +284,6 @@ def test_a_fork_replays_the_failures_before_its_step_that_the_original_went_on_f
     history = fork.playback()
     assert [history.may_replay(history.find(call(name=name))) for name in "ab"] == [True, True]
     assert history.find(call(name="c")) is None
-    assert [each["format"] for each in fork.bodies() if each["phase"] == "format"] == [6]
 
 
 @pytest.mark.parametrize(("with_waits", "longest_ms"), [(False, 0), (True, 5000)])
@@ -297,22 +295,14 @@ def test_only_a_test_is_given_its_originals_waits(with_waits, longest_ms):
     assert values.waits_of(values.take("p", ())[0]).longest_ms == longest_ms
 
 
-def test_a_fork_needs_a_reader_that_knows_its_originals_mail():
-    task = Task()
-    task.made(call())
-    task.add(**FORMAT_ENTRY | {"format": STORES_FORMAT})
-    assert task.fork().bodies()[-1]["format"] == STORES_FORMAT
-
-
 def test_a_retry_may_undo_its_originals_writes_to_a_session_and_a_fork_may_not():
     task = Task()
-    task.add(**FORMAT_ENTRY | {"format": STORES_FORMAT})
     mark = {"phase": "mark", "call": 0, "run": 1, "turn": 0, "sealed": "notes"}
     task.drafts.append((Kind.CALL, write(mark)))
 
     assert task.fork().bodies()[-1] == mark | {"run": 0, "forked": True}
     assert json.loads(RetryCopy(task.original).drafts(FIRST, IDS, {})[-1].body) == mark | {"run": 0}
-    assert task.fork(calls_only=True).bodies()[-1]["format"] == STORES_FORMAT
+    assert not [each for each in task.fork(calls_only=True).bodies() if each["phase"] == "mark"]
 
 
 def test_a_fork_of_a_resumed_task_gets_the_effects_of_skipped_rounds_but_no_answer_that_presumes_them():

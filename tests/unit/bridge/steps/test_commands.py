@@ -192,7 +192,6 @@ def test_a_fork_replays_the_commands_before_its_step_and_withholds_a_later_effec
     assert history.may_replay(history.find(call("install")))
     assert history.repeats_original(replace(call("push"), effect=Effect.ONCE))
     assert [each["gone"] for each in copied if each["phase"] == "left"] == [[[test_copies.FIRST, "tmp"]]]
-    assert copied[-1]["format"] == 7
 
 
 def test_a_retry_runs_a_failed_command_again_and_the_list_of_calls_has_its_status():

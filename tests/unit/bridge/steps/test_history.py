@@ -9,8 +9,8 @@ from bridge.calls.identity.fresh import Fresh
 from bridge.calls.identity.keys import Call, CallRules, Effect, describe, differences, outline
 from bridge.calls.services.apis import Api
 from bridge.calls.stored.ledger import (
+    FORMAT,
     FORMAT_ENTRY,
-    NEWEST_FORMAT,
     CallLedger,
     content_members,
     content_of,
@@ -443,7 +443,7 @@ def test_a_newer_format_is_refused():
     ledger = CallLedger()
     ledger.apply(FORMAT_ENTRY)
     with pytest.raises(FormatNewer):
-        ledger.apply(FORMAT_ENTRY | {"format": NEWEST_FORMAT + 1})
+        ledger.apply(FORMAT_ENTRY | {"format": FORMAT + 1})
 
 
 def test_a_stream_that_is_stored_again_is_counted_once(history):

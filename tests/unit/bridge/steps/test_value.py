@@ -6,7 +6,7 @@ import json
 import pytest
 
 from bridge.calls.identity.keys import CallRules, describe, outline
-from bridge.calls.stored.ledger import STEPS_FORMAT, CallLedger
+from bridge.calls.stored.ledger import CallLedger
 from bridge.calls.stored.requests import RequestWriter
 from bridge.journal import Kind
 from bridge.steps.kinds.secret import ProcessSecrets, User
@@ -179,7 +179,6 @@ def test_neither_a_rehearsal_nor_a_fork_gets_a_secret(nonce):
 
     assert given(loaded(nonce, 0)) == given(loaded(fork, 1)) == {"a": 1}
     assert not [each for each in fork.bodies() if "secret" in each]
-    assert fork.bodies()[-1]["format"] == STEPS_FORMAT
     assert given(loaded(nonce.fork(calls_only=True), 1)) == {}
 
 
