@@ -215,8 +215,8 @@ class TaskWork:
         phase, call = body["phase"], body["call"]
         if phase in (CallPhase.INTENT, CallPhase.HELD):
             is_effect = body.get("effect") in ("once", "idempotent")
-            names = body.keys() & {"places", "inserts", "counters", "origin", "sets_up"}
-            members = {name: body[name] for name in names}
+            names = ("places", "inserts", "counters", "origin", "sets_up")
+            members = {name: body[name] for name in names if name in body}
             self._steps[call] = _Step(body["target"], body.get("kind", ""), is_effect, **members)
             self._steps[call].is_settled = phase == CallPhase.HELD
             self._steps[call].can_be_looked_up = body.get("effect") == "idempotent"

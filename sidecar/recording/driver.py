@@ -82,7 +82,7 @@ class StepDriver:
         turn, wall_ms = run.conversation.turn(), self._env.clock.wall_ms()
         return on.Facts(
             int(self._env.clock.monotonic() * 1000), wall_ms,
-            run.journal.handoff.tip.seq + 1 if run.journal is not None else 0,
+            run.journal.next_call_position if run.journal is not None else 0,
             on.Policy(options.on_divergence, options.max_tokens, sends), ledger.tokens if ledger else 0,
             is_halting=run.halting or run.detached.is_set(),
             owes_question=run.continues_others and turn.answers is not None, from_turn=turn.is_first,

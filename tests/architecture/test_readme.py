@@ -12,7 +12,7 @@ PROTECTED = {
     ],
     "model calls, and tools over HTTP or MCP": [
         "../frameworks/test_replay.py::test_a_kill_in_the_second_turn_costs_at_most_the_call_in_flight",
-        "../hosts/failures/test_recorded_calls_upgrade.py::test_ordinary_recordings_replay_across_releases",
+        "../hosts/failures/test_recorded_calls_upgrade.py::test_the_previous_releases_recordings_are_replayed",
         "forks/test_kill.py::test_files_ids_and_functions_cost_nothing_and_the_real_files_stay",
         "launch/test_first_minute.py::test_send_names_its_task_and_says_that_it_waits_for_a_review",
     ],

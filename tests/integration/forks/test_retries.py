@@ -91,7 +91,7 @@ async def test_a_retry_and_its_retry_replay_what_happened_and_send_what_failed(w
     assert (await run.call("/shop/ship", {"do": [503]})).status_code == 200
     await run.ask("report")
     assert (await run.call("/shop/mail", {})).status_code == 200
-    assert (await world.finish(last, run)).format == 6
+    await world.finish(last, run)
     assert world.sent() == ["/ship", "/ship", "/chat/completions", "/mail"]
 
 

@@ -11,7 +11,7 @@ from functools import cache
 from types import SimpleNamespace
 
 from bridge.calls.stored.commands import Result
-from bridge.calls.stored.ledger import CallLedger
+from bridge.calls.stored.ledger import FORMAT_ENTRY, CallLedger
 from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.lifecycle.coverage import Coverage
 from bridge.lifecycle.states import State
@@ -90,13 +90,14 @@ class Journal:
         self._world, self.log, self.lost = world, [], asyncio.Event()
         self.handoff = SimpleNamespace(
             tip=SimpleNamespace(seq=0), calls=None, state=State.RUNNING, cancel=None, terminal=None, fork={},
-            cut=0, output=0, fence=NO_FENCE, attempts=0, coverage=Coverage(), has_format=True,
+            cut=0, output=0, fence=NO_FENCE, attempts=0, coverage=Coverage(), has_format=False,
         )  # fmt: skip
 
     def append(self, kind, body):
         seq = self.handoff.tip.seq = len(self.log) + 1
         self.log.append(Entry(seq, NO_FENCE, kind, self._world.wall_ms(), "", "", "", body))
         if kind is Kind.CALL:
+            self.handoff.has_format |= json.loads(body) == FORMAT_ENTRY
             self.handoff.calls = self.handoff.calls or CallLedger()
             self.handoff.calls.apply(json.loads(body))
         self._world.on_entry(seq)

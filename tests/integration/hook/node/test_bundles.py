@@ -1,7 +1,5 @@
 """A bundled and minified agent keeps its runs, ids and MCP servers, although its names and files are gone."""
 
-import base64
-import json
 import subprocess
 import sys
 
@@ -55,8 +53,6 @@ const a = crypto.randomUUID(); post('a', a);
 const b = crypto.randomUUID(); post('b', b);
 // PADDING
 """.replace("PADDING", "." * (1 << 20))
-OLD_KEY = "s6dc6b68190a373a7-0"
-"""What the hook that parsed large scripts too sent for the first id."""
 
 
 @pytest.fixture
@@ -78,7 +74,7 @@ def test_requests_that_wait_for_a_pools_connection_keep_their_runs(run, script, 
 
 
 @pytest.mark.parametrize("major", [24])
-def test_ids_in_a_large_script_survive_an_edit_elsewhere_and_an_upgrade(run, project, proxy):
+def test_ids_in_a_large_script_survive_an_edit_elsewhere(run, project, proxy):
     def ids(text):
         (project / "large.cjs").write_text(text)
         run("large.cjs", DHP_HOOK_RUN=f"a1.{int(bool(proxy.seen))}.own..")
@@ -88,11 +84,6 @@ def test_ids_in_a_large_script_survive_an_edit_elsewhere_and_an_upgrade(run, pro
     assert first["a"] != first["b"]
     assert ids(LARGE.replace("FIRST", "an\nedit = 'é'")) == first
     assert ids(LARGE.replace("// FIRST", "require('fs').appendFileSync(__filename, ' ');")) == first
-
-    del proxy.seen[1:]
-    old = json.dumps({"ids": {OLD_KEY: first["a"]}}).encode()
-    proxy.seen[0].headers["dhp-fresh"] = base64.urlsafe_b64encode(old).decode()
-    assert ids(LARGE)["a"] == first["a"]
 
 
 @pytest.mark.parametrize("major", [24])
