@@ -165,7 +165,8 @@ class TaskRecord:
         body = parse_stored(data)
         self._note_opening(body)
         self._inserted.update(body.get("inserts", ()))
-        self.updated = self.updated.union(body.get("places", ())) - self._inserted
+        counted = (counter.rpartition(".")[0] for counter in body.get("counters", ()))
+        self.updated = self.updated.union(body.get("places", ()), counted) - self._inserted
         self.doubts_history |= body.get("of") == "history"
         self.has_secrets |= body.get("phase") == CallPhase.VALUES and "secret" in body
         if body.get("phase") == CallPhase.FAILED:

@@ -124,13 +124,15 @@ class RedisCall(FunctionCall):
 
     async def _judge(self, call: Call) -> tuple[Json, bool]:
         """See ``StepDrivers.judge_write``. A job for the agent's own queue is bookkeeping."""
-        if not call.effect.guarded or redis.only_counts(self._asked["commands"]):
+        if not call.effect.guarded:
             return {}, False
         texts: dict[str, list[str]] = {}
         for command, keys in zip(self._asked["commands"], self._keys, strict=True):
             text = str(command) if len(keys) == 1 else ""  # otherwise any of them may get its evidence
             for key in keys[: redis.KEYS_MAX]:
                 texts.setdefault(place_of(call.target, digest(str(key))), []).append(text)
+        if redis.only_counts(self._asked["commands"]):
+            return {"counters": [f"{place}.value" for place in texts]}, False
         writes = {place: "".join(parts) for place, parts in texts.items()}
         runs = self._recorder.runs_of(self._token.removesuffix("?"))
         return await self._recorder.steps.judge_write(runs, writes, is_evident=bool(self._asked.get("queue")))
