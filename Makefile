@@ -86,6 +86,6 @@ $(READY): requirements.lock pyproject.toml
 	@$(PYTHON) -m venv $(VENV)
 	@$(PIP) install --require-hashes --no-deps --no-compile -r requirements.lock
 	@# pip compiles on one core. Like pip, ignore the files that are not valid in this version of Python.
-	@$(BIN)/python -W ignore -m compileall -qq -j 0 $(VENV)/lib || true
+	@$(BIN)/python -W ignore -m compileall -qq -j 0 $(VENV)/lib bridge sidecar || true
 	@$(PIP) install --no-deps --no-build-isolation -e .
 	@touch $(READY)
