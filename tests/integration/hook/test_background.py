@@ -53,6 +53,12 @@ STARTS = {
     "executor": "loop.run_in_executor(None, work)",
     "task": "tasks.append(asyncio.create_task(work_async(directly)))",
     "to_thread": "tasks.append(asyncio.ensure_future(asyncio.to_thread(work)))",
+    "to_thread-pool": """
+def hand_out():
+    while True:
+        [*pool.map(send, [jobs.popleft()] if jobs else [])]
+        time.sleep(0.005)
+tasks.append(asyncio.ensure_future(asyncio.to_thread(hand_out)))""",
     "gather": "tasks.append(loop.create_task(work_async(lambda job: asyncio.gather(directly(job)))))",
     "task-thread": "tasks.append(loop.create_task(work_async(lambda job: asyncio.to_thread(send, job))))",
     "task-task": "tasks.append(loop.create_task(work_async(in_a_task)))",
@@ -94,6 +100,13 @@ def test_a_worker_on_an_unseen_queue_doubts_its_first_run(python, proxy, start):
         python(run, f"post('own-{run}')")
 
     assert proxy.runs() == {"job-a1": "a1?", "job-b2": "a1?", "own-a1": "a1", "own-b2": "b2"}
+
+
+def test_a_task_that_only_makes_one_call_in_a_thread_keeps_its_run(python, proxy):
+    start = "tasks.append(asyncio.create_task(asyncio.to_thread(send, 'once')))"
+    python("a1", f"{SETUP}\n{start}\nawait asyncio.to_thread(done.acquire)")
+
+    assert proxy.runs() == {"once": "a1"}
 
 
 @both_loops(ci=["asyncio", "uvloop"])

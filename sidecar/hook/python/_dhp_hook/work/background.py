@@ -247,6 +247,8 @@ def bound(function: Function, start: Start | None = None) -> Function:
     if request is not None and start is not None:
         request.token()  # the thread may outlast the client's connection
         start.is_thread, starts = True, (start,)
+    elif start is None and starts and _only_waits_for_thread(starts[-1]):
+        start = starts[-1]
 
     def call(*args: Any, **kwargs: Any) -> Any:
         try:
@@ -257,6 +259,13 @@ def bound(function: Function, start: Start | None = None) -> Function:
             raise
 
     return as_job(call)
+
+
+def _only_waits_for_thread(start: Any) -> bool:
+    """Whether the calling code is a task such as ``create_task(to_thread(f))``. Its work is that of the thread."""
+    task = start.future() if type(start) is Start else None
+    is_calling = hasattr(task, "get_coro") and getattr(task.get_coro(), "cr_running", False)
+    return is_calling and all(map(_is_plumbing, start.frames()))
 
 
 def as_job(function: Function) -> Function:
