@@ -25,12 +25,12 @@ async def one_stream(stand: Stand, scale: Scale, figures: Figures) -> None:
         await _events_per_s(url, f"steps={scale.events // 10}", 1)
     for _ in range(scale.rounds):
         for way, url in ways.items():
-            commits, spent = await stand.gauge(sidecar, "store_commits"), cpu_s(sidecar)
+            commits, spent = await stand.gauge(sidecar, "store_commits_total"), cpu_s(sidecar)
             rate, events = await _events_per_s(url, f"steps={scale.events}", 1)
             figures.add("stream", way, rate)
             if way == SIDECAR:
                 spent = cpu_s(sidecar) - spent
-                commits = await stand.gauge(sidecar, "store_commits") - commits
+                commits = await stand.gauge(sidecar, "store_commits_total") - commits
                 figures.add("stream.fsyncs", way, commits / events)
                 figures.add("stream.cpu", way, spent / events * 1e6)
 
