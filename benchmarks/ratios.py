@@ -163,7 +163,9 @@ def _message(_: int) -> bytes:
 
 
 async def _spent(stand: Stand, way: Way) -> tuple[float, float]:
-    return sum(map(cpu_s, way.sidecars)), sum([await stand.gauge(each, "store_commits_total") for each in way.sidecars])
+    return sum(map(cpu_s, way.sidecars)), sum(
+        [await stand.gauge(each, "store_commits_total") for each in way.sidecars]
+    )
 
 
 async def main() -> None:

@@ -301,8 +301,18 @@ class TaskWork:
         return self.places.union(known, bookkeeping.repaired(by_tools, by_others, own_writes))
 
     def bookkeeping_steps(self, places: Collection[str]) -> list[int]:
-        """Returns the steps that have written only to some places."""
-        return [call for call, step in self._steps.items() if step.is_within(places)]
+        """Returns the steps that have written only to some places.
+
+        Before the first model call, one of those places suffices for a write of unknown origin: background work
+        may still be saving an earlier turn, with its traces.
+        """
+        first_call = next((position for position, call in self._events if call), 0)
+        return [
+            call
+            for call, step in self._steps.items()
+            if step.is_within(places)
+            or (step.origin and call < first_call and any(place in places for place in step.places))
+        ]
 
     def is_touched(self, places: Collection[str], own_writes: Collection[str]) -> bool:
         """Returns whether code without a task has changed bookkeeping that the task has written too."""

@@ -518,3 +518,19 @@ def test_a_count_that_the_repair_of_a_job_has_changed_too_needs_a_review_once():
     journal.add(Kind.CALL, **plan.entry(2))
     journal.add(Kind.RESOLVED)
     assert journal.plan([MESSAGES], [MESSAGES, credits_left]).review is None
+
+
+@pytest.mark.parametrize(
+    ("tables", "is_early", "is_dropped"),
+    [([MESSAGES, ORDERS], True, True), ([ORDERS], True, False), ([MESSAGES, ORDERS], False, False)],
+)
+def test_an_earlier_turns_late_traces_are_bookkeeping_only_before_the_loop(tables, is_early, is_dropped):
+    journal, steps = Journal(), []
+
+    def save():
+        steps.append(write(journal, *tables, origin="background"))
+
+    if is_early:
+        save()
+    journal.loop(called("add"), work={} if is_early else {0: save})
+    assert (steps[0] in journal.plan([MESSAGES]).dropped) == is_dropped
