@@ -138,6 +138,7 @@ class TaskLoops:
     _digests: dict[int, str] = field(default_factory=dict)
     _turns_without: set[int] = field(default_factory=set)  # that have a call without a checkpoint
     _loops: list[Loop] | None = None
+    _last_read: tuple[ModelCall | None, Transcript | None] = (None, None)
     _is_asking: bool = False
 
     @property
@@ -193,6 +194,11 @@ class TaskLoops:
 
     def request(self, call: ModelCall) -> Transcript | None:
         """Returns a call's request as the provider got it, or None if the journal lacks it."""
+        if self._last_read[0] is not call:
+            self._last_read = call, self._read(call)
+        return self._last_read[1]
+
+    def _read(self, call: ModelCall) -> Transcript | None:
         stored = self._requests.get(call.asked_at)
         text = "" if stored is None else stored.text
         if call.asked_at in self._exact:

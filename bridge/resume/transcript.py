@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.content.prompts import RESULT_MEMBERS, is_tool_result, reply_of
@@ -164,11 +165,19 @@ class Transcript:
             return None
         return cls(operation, body, member, object_at(request) if wrapped else None)
 
+    @property
+    def _values(self) -> list[Any]:
+        values = self.body[self.member]
+        return [{"role": USER, "content": values}] if isinstance(values, str) else values
+
     @cached_property
     def items(self) -> list[Item]:
-        """Its items, in order."""
-        values = self.body[self.member]
-        return [*map(Item.of, [{"role": USER, "content": values}] if isinstance(values, str) else values)]
+        """Its items, in order. Reading all items of each request of a loop would take quadratic time."""
+        return [*map(Item.of, self._values)]
+
+    @cached_property
+    def _system_items(self) -> list[Item]:
+        return [*takewhile(lambda item: item.role == SYSTEM, map(Item.of, self._values))]
 
     @cached_property
     def tools(self) -> frozenset[str]:
@@ -186,12 +195,12 @@ class Transcript:
     def instructions(self) -> str:
         """Its system prompt."""
         texts = [text_of(self.body.get(name)) for name in PREFIX_MEMBERS]
-        return "\n".join([*texts, *(item.text for item in self.items[: self.start])]).strip()
+        return "\n".join([*texts, *(item.text for item in self._system_items)]).strip()
 
-    @cached_property
+    @property
     def start(self) -> int:
         """The index of the first item after its system prompt."""
-        return next((at for at, item in enumerate(self.items) if item.role != SYSTEM), len(self.items))
+        return len(self._system_items)
 
     @property
     def api(self) -> tuple[str, bool]:
@@ -206,7 +215,12 @@ class Transcript:
     @cached_property
     def last_round(self) -> list[Item]:
         """The model's last answer in it and all later items, or else all items."""
-        return rounds_of(self.items)[-1]
+        items: list[Item] = []
+        for item in map(Item.of, reversed(self._values)):
+            if item.role != ASSISTANT and items and items[-1].role == ASSISTANT:
+                break
+            items.append(item)
+        return items[::-1]
 
     def continues(self, reply: Reply) -> bool:
         """Whether an answer is the last one in it. The provider may have stored that answer."""
