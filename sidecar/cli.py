@@ -238,12 +238,10 @@ def _split_command(arguments: Sequence[str]) -> tuple[Sequence[str], Sequence[st
 
 
 def _exec(config: Config, args: argparse.Namespace, env: Mapping[str, str]) -> int:
-    from sidecar.proxy.startup.launcher import install, launch  # noqa: PLC0415 - cryptography
+    from sidecar.proxy.startup.launcher import launch  # noqa: PLC0415 - cryptography
 
     if config.user:
         raise ConfigError("exec cannot run an agent as --user", "use run --, or start exec as that user")
-    if args.install is not None:
-        return install(config.record, args.install, args.program, env)
     program = args.program[1:] if args.program[:1] == ["--"] else args.program
     if config.attach:
         return _attach(config, program, env)
@@ -622,11 +620,6 @@ def _exec_parser(commands: Actions) -> None:
     epilog = "--attach protects it fully; otherwise only the sidecar's routes and hosts are recorded"
     parser = add_command(commands, "exec", text, epilog)
     add_options(parser, ("attach", "record.routes", "record.hosts", "record.port", "record.directory", "config"))
-    parser.add_argument(
-        "--install",
-        metavar="DIR",
-        help="start nothing, but copy the hook there, for an agent in another container",
-    )
     parser.add_argument("program", metavar="-- COMMAND", nargs=argparse.REMAINDER, help="the agent's command")
 
 

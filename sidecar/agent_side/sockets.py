@@ -225,7 +225,7 @@ def may_be_hooked(process: Process) -> bool:
     """Returns whether a process could load the hook. One that changes its title overwrites even ``PATH``."""
     with suppress(ProcessError, OSError):
         env = process.environ()
-        has_variables = "PATH" not in env or any(each in env for each in ("DHP_PROXY", "DHP_HOOK_VARIABLES"))
+        has_variables = "PATH" not in env or "DHP_PROXY" in env
         return has_variables and bool(_HOOKED.match(Path(process.exe()).name))
     return False
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 import hmac
 import json
 import os
-import shutil
 import sys
 from collections.abc import Mapping
 from functools import cache
@@ -67,21 +66,3 @@ def _sql() -> Any:
     assert spec.loader is not None
     spec.loader.exec_module(module := module_from_spec(spec))
     return module
-
-
-def install(directory: Path, variables: Mapping[str, str]) -> dict[str, str]:
-    """Copies the hook, with variables that it sets when it is loaded. Returns the variables that load the copy.
-
-    Raises:
-        OSError: the directory cannot be written.
-    """
-    directory.mkdir(parents=True, exist_ok=True)
-    for part in ("python", "node"):
-        shutil.copytree(_HERE / part, directory / part, dirs_exist_ok=True)
-    shutil.copy(_HERE / "relay.py", directory)
-    (file := directory / "variables.json").write_text(json.dumps(variables), encoding="ascii")
-    return {
-        "DHP_HOOK_VARIABLES": str(file),
-        "PYTHONPATH": str(directory / "python"),
-        "NODE_OPTIONS": f"--require {json.dumps(str(directory / 'node' / 'hook.cjs'), ensure_ascii=False)}",
-    }

@@ -18,7 +18,6 @@ from sidecar.util import host
 
 LAUNCH = "DHP_LAUNCH"
 KEEPER = "sidecar.launch.keeper"
-_VARIABLES = frozenset({LAUNCH, "DHP_HOOK_VARIABLES"})
 _RLIMIT_LOCKS, _MARK = 10, 0xD4B
 _LIMIT = re.compile(rb"^Max file locks +(\d+)", re.MULTILINE)
 _marked: dict[int, int] = {}
@@ -62,5 +61,5 @@ def agent_user(pid: int) -> int | None:
 
 def _shows_launch(process: Process) -> bool:
     with suppress(ProcessError, OSError):
-        return process.cmdline()[-2:] == ["-m", KEEPER] or not _VARIABLES.isdisjoint(process.environ())
+        return process.cmdline()[-2:] == ["-m", KEEPER] or LAUNCH in process.environ()
     return False

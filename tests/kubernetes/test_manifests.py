@@ -233,21 +233,27 @@ def test_a_new_release_attaches_until_its_user_turns_that_off(install):
     assert not attaches(install({}, "--reset-values"))
 
 
-@pytest.mark.parametrize("values", matrix([HOOKED, {}]))
-def test_an_upgrade_keeps_the_pod_until_one_value_attaches_it(install, released_chart, values):
-    values = values | {"image": {"tag": "own"}}
+def test_an_agent_with_only_the_hook_must_attach_in_its_upgrade(install, released_chart):
+    install(HOOKED, chart=released_chart)
+    with pytest.raises(AssertionError, match=r"set agent\.attach=true"):
+        install({}, "--reuse-values")
+    assert attaches(after := install({"agent": {"attach": True}}, "--reuse-values"))
+    assert "hook" not in json.dumps(after)
+
+
+def test_an_upgrade_keeps_the_pod_until_one_value_attaches_it(install, released_chart):
+    values = {"image": {"tag": "own"}}
     before = install(values, chart=released_chart)
     assert install({}, "--reuse-values") == before
     assert install(values) == before
     assert attaches(after := install({"agent": {"attach": True}}, "--reuse-values"))
-    assert "dhp-hook" not in json.dumps(after)
     assert install(values) == after
 
 
 @pytest.mark.parametrize(
     ("values", "is_attached"),
     [
-        (HOOKED, False),
+        ({"options": HOOKED["options"]}, False),
         ({"options": {"record": {"routes": {"a": "https://a.example"}}}}, False),
         ({"env": [{"name": "DHP_SIDECAR_RECORD_HOSTS", "value": "a.example"}]}, False),
         ({"options": {"no_record": True}}, False),
@@ -322,7 +328,7 @@ def openshift(server):
 
 @pytest.mark.usefixtures("openshift")
 def test_on_openshift_a_new_release_fixes_no_id_unless_its_user_does(install):
-    assert not fixed_ids([install(HOOKED), install({}, "--reuse-values"), install({})])
+    assert not fixed_ids([install({}), install({}, "--reuse-values"), install({})])
     assert fixed_ids(install({"podSecurityContext": {"runAsUser": 1000}})) == {1000, 10001}
     assert fixed_ids(install({"assignedUser": False})) == {10001}
 

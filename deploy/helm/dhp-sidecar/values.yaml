@@ -27,7 +27,7 @@ image:
   tag: ""  # default: the chart's appVersion
   pullPolicy: IfNotPresent
 
-# Your agent's container. Besides `port`, `attach` and `hook`, it takes any field of a container: command, args, env, resources, probes, ...
+# Your agent's container. Besides `port` and `attach`, it takes any field of a container: command, args, env, resources, probes, ...
 agent:
   image: ""  # default: an example agent from the sidecar's image
   port: 9000
@@ -35,9 +35,6 @@ agent:
   # By default a new `helm install` attaches, and an upgrade changes nothing. With `helm template` or Argo CD, set it to true.
   # If the image sets LD_PRELOAD, repeat it in `env`.
   attach: null
-  # Without `attach`: loads the hook into a Python or Node agent, to record only options.record's routes and hosts.
-  # If the image sets PYTHONPATH or NODE_OPTIONS, repeat them in `env`.
-  hook: false
   securityContext: &restricted
     allowPrivilegeEscalation: false
     readOnlyRootFilesystem: true

@@ -1,5 +1,5 @@
 # Attaches each Deployment's first container to its sidecar, which then records the agent's work.
-# List it after the component dhp-sidecar, and in place of dhp-hook. See docs/kubernetes.md.
+# List it after the component dhp-sidecar. See docs/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 

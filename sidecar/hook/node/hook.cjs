@@ -7,20 +7,6 @@
 
 const INSTALLED = Symbol.for('dhp-sidecar.hook');
 
-// From `exec --install`. Children inherit the file's content.
-if (process.env.DHP_HOOK_VARIABLES) {
-  try {
-    const variables = JSON.parse(require('node:fs').readFileSync(process.env.DHP_HOOK_VARIABLES, 'utf8'));
-    Object.assign(process.env, variables, { DHP_RELAY_PYTHON: 'python3' });
-    delete process.env.DHP_HOOK_VARIABLES;
-  } catch (error) {
-    // Only the agent itself has this variable, and it does not know the sidecar's address yet.
-    process.stderr.write(
-      `dhp-sidecar: calls are not protected, because the hook cannot read its variables: ${error}\n`,
-    );
-  }
-}
-
 /** Keeps the library that restores the hook's variables from tools. A sandbox may be unable to load it. */
 function endInjection() {
   const others = (process.env.LD_PRELOAD || '').split(':').filter((each) => !each.endsWith('/dhp-inject.so'));

@@ -24,12 +24,8 @@ def _report(text, trace):  # type: ignore[no-untyped-def]
 
 def _start():  # type: ignore[no-untyped-def]  # any Python, however old, must be able to parse this file
     here = os.path.dirname(os.path.abspath(__file__))
-    installed = os.environ.pop("DHP_HOOK_VARIABLES", "")  # from ``exec --install``; children inherit its content
-    if sys.version_info >= (3, 9) and (installed or os.environ.get("DHP_PROXY")):
+    if sys.version_info >= (3, 9) and os.environ.get("DHP_PROXY"):
         try:
-            if installed:
-                with open(installed, "rb") as file:
-                    os.environ.update(__import__("json").load(file), DHP_RELAY_PYTHON=sys.executable)
             __import__("_dhp_hook").install()
         except Exception as error:
             frames = __import__("traceback").extract_tb(sys.exc_info()[2])[::-1]

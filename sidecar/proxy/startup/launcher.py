@@ -11,7 +11,6 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
-from pathlib import Path
 from typing import NamedTuple
 
 from sidecar import hook
@@ -60,35 +59,6 @@ def launch(record: RecordOptions, command: Sequence[str], env: Mapping[str, str]
     except (OSError, ValueError) as error:
         sys.stderr.write(f"dhp-sidecar: cannot run {command[0]!r}: {getattr(error, 'strerror', error)}\n")
         return EXIT_CANNOT_RUN if isinstance(error, PermissionError) else EXIT_NOT_FOUND
-
-
-def install(record: RecordOptions, directory: str, command: Sequence[str], env: Mapping[str, str]) -> int:
-    """Copies the hook and its variables into a directory, and prints the variables that load it from there.
-
-    The proxy's variables and the files of trusted CAs are left out: they would replace those of the agent's image,
-    which are not visible from here, and the hook's clients need neither.
-
-    Raises:
-        ConfigError: there is a command, the recording options are unknown, or the files cannot be written.
-    """
-    if command or not directory or record.disabled:
-        raise ConfigError(
-            "exec --install takes a directory, and neither a command nor record.disabled",
-            "for example: dhp-sidecar exec --install /dhp-hook",
-        )
-    record, fingerprints = _active_options(record)
-    routes = Routes(record.upstreams(), record.recorded_hosts(), record.port, unrecorded_hosts(record, env, 0))
-    variables = route_variables(record, env, fingerprints) | proxy_of_hook(
-        record, routes, ProxyCredentials(record, env).grant
-    )
-    try:
-        loading = hook.install(Path(directory).absolute(), variables)
-    except OSError as error:
-        raise ConfigError(
-            f"the hook cannot be copied to {directory}: {error}", "name a directory that this user can write"
-        ) from error
-    sys.stdout.writelines(f"{name}={value}\n" for name, value in loading.items())
-    return 0
 
 
 def exec_environment(

@@ -18,7 +18,7 @@ NAME = "writer"
 CLIENTS = int(os.environ.get("DHP_KUBE_CLIENTS", "6"))
 LEASE_MS = os.environ.get("DHP_KUBE_LEASE_MS")
 SHORT, LONG = 0.06, 0.2
-"""Paces of the example agent. Its story takes 10 s, or 32 s as in the chart: longer than a 0.2.0 pod drains."""
+"""Paces of the example agent. Its story takes 10 s, or 32 s as in the chart."""
 
 
 def agent_command(pace):

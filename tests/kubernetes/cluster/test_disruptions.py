@@ -144,7 +144,7 @@ class Disruptions(Loaded):
 
 
 class Upgrades:
-    """From a release and back. Clients reuse no connection to a gateway of 0.2.0, which may cut it."""
+    """From a release and back."""
 
     def test_an_upgrade_from_an_earlier_release_and_a_rollback(self, deployment, tmp_path_factory):
         namespace, old_image = deployment.namespace, setting("OLD_IMAGE")
@@ -153,12 +153,7 @@ class Upgrades:
         is_chart, deployment.pace = isinstance(deployment, Release), LONG
         deployment.apply(old_image, manifests / ("helm/dhp-sidecar" if is_chart else ""))
         namespace.settle()
-        if is_chart and deployment.has_peers and version == "0.2.0":
-            with voter_down(namespace, f"{NAME}-0", old_image):
-                assert "would stop a second voter" in deployment.apply(check=False)
-            until(lambda: sidecar_runs(namespace.get("pod", f"{NAME}-0")), "the voter is back")
-            namespace.settle()
-        load = Load(deployment, RECONNECT="1" * (version == "0.2.0"))
+        load = Load(deployment)
         with one_voter_at_a_time(deployment):
             deployment.apply()
         self.await_upgrade(deployment, load)

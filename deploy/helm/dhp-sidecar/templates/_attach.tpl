@@ -16,7 +16,7 @@ its Service remembers that. values.yaml has no default, because Helm would give 
     that needs a newer image.tag than {{ .Values.image.tag }}
   {{- else if or $service .Release.IsUpgrade -}}
     an upgrade does not turn that on
-  {{- else if or .Values.agent.hook (include "dhp.hasOption" (list . "RECORD|RECORD_+(ROUTES|HOSTS|DISABLED)|NO_RECORD|CONFIG|ATTACH")) -}}
+  {{- else if include "dhp.hasOption" (list . "RECORD|RECORD_+(ROUTES|HOSTS|DISABLED)|NO_RECORD|CONFIG|ATTACH") -}}
     your values already choose what is recorded
   {{- else if not (lookup "v1" "Pod" .Release.Namespace "") -}}
     {{- /* A cluster answers with a list, even an empty one. Without a cluster, an upgrade looks like an install. */ -}}

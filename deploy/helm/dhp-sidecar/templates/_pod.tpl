@@ -4,7 +4,7 @@
 {{- $component := last . -}}
 metadata:
   labels:
-    {{- merge (include "dhp.componentSelector" . | fromYaml) (dict "dhp-sidecar/chart" "2") $.Values.podLabels | toYaml | nindent 4 }}
+    {{- merge (include "dhp.componentSelector" . | fromYaml) $.Values.podLabels | toYaml | nindent 4 }}
   annotations:
     kubectl.kubernetes.io/default-container: dhp-sidecar
     {{- with $.Values.postgres.url }}
@@ -41,12 +41,6 @@ spec:
   initContainers:
     - {{- include "dhp.sidecar" . | nindent 6 }}
       restartPolicy: Always
-    {{- if include "dhp.earlierGateways" $ }}
-    - {{- include "dhp.gatewaysFirst" $ | nindent 6 }}
-    {{- end }}
-    {{- if and $.Values.agent.hook (not (include "dhp.attaches" $)) }}
-    - {{- include "dhp.hook" $ | nindent 6 }}
-    {{- end }}
   containers:
     - {{- include "dhp.agent" $ | nindent 6 }}
   {{- else }}
@@ -65,8 +59,6 @@ spec:
     - {name: agent-tmp, emptyDir: {}}
     {{- if include "dhp.attaches" $ }}
     - {name: dhp-attach, emptyDir: {}}
-    {{- else if $.Values.agent.hook }}
-    - {name: dhp-hook, emptyDir: {}}
     {{- end }}
     {{- end }}
     {{- if or (eq $component "gateway") (eq $.Values.shape "postgres") }}
@@ -166,54 +158,6 @@ volumeMounts:
 {{ toJson $resources }}
 {{- end }}
 
-{{/* The common fields of the init containers that run once. */}}
-{{- define "dhp.helper" -}}
-image: {{ include "dhp.image" . | quote }}
-imagePullPolicy: {{ .Values.image.pullPolicy }}
-resources: {requests: {cpu: 10m, memory: 128Mi}, limits: {memory: 128Mi}}
-securityContext: {{ toJson .Values.securityContext }}
-{{- end }}
-
-{{/* Copies the hook for the agent. It has the agent's variables, to redirect those that name a recorded route. */}}
-{{- define "dhp.hook" -}}
-{{- if not (or (contains "record" (toJson .Values.options)) (contains "DHP_SIDECAR_" (toJson .Values.env))) -}}
-  {{- fail "agent.hook has nothing to record: set options.record.routes or options.record.hosts" -}}
-{{- end -}}
-{{- $variables := dict -}}
-{{- include "dhp.flatten" (list $variables "DHP_SIDECAR_" .Values.options) -}}
-{{- $port := $variables.DHP_SIDECAR_RECORD__PORT | default $variables.DHP_SIDECAR_RECORD_PORT | default "8475" -}}
-name: dhp-hook
-{{ include "dhp.helper" . }}
-command: [/opt/dhp/bin/python, -I, -m, sidecar.cli, exec, --record-port, {{ quote $port }}, --install, /dhp-hook]
-{{- $env := list }}
-{{- range .Values.agent.env }}
-  {{- /* These would refer to the agent's container. */}}
-  {{- if not (or (hasPrefix "LD_" .name) (dig "valueFrom" "resourceFieldRef" "" .)) }}{{ $env = append $env . }}{{ end }}
-{{- end }}
-env: {{ toJson $env }}
-envFrom: {{ .Values.agent.envFrom | default list | toJson }}
-volumeMounts:
-  - {name: dhp-hook, mountPath: /dhp-hook}
-  - {name: dhp-data, mountPath: /var/lib/dhp-sidecar}
-{{- end }}
-
-{{/* The agent's variables with those that load the hook, as {env: […]}. The agent's own values follow ours. */}}
-{{- define "dhp.hookedEnv" -}}
-{{- $ours := dict "PYTHONPATH" "/dhp-hook/python" "NODE_OPTIONS" "--require /dhp-hook/node/hook.cjs" -}}
-{{- $env := list (dict "name" "DHP_HOOK_VARIABLES" "value" "/dhp-hook/variables.json") -}}
-{{- range .Values.agent.env -}}
-  {{- if hasKey $ours .name -}}
-    {{- $own := print "DHP_AGENT_" .name -}}
-    {{- $env = append $env (set (deepCopy .) "name" $own) -}}
-    {{- $_ := set $ours .name (printf "%s%s$(%s)" (get $ours .name) (eq .name "PYTHONPATH" | ternary ":" " ") $own) -}}
-  {{- else -}}
-    {{- $env = append $env . -}}
-  {{- end -}}
-{{- end -}}
-{{- range $name, $value := $ours }}{{ $env = append $env (dict "name" $name "value" $value) }}{{ end -}}
-{{ dict "env" $env | toJson }}
-{{- end }}
-
 {{- define "dhp.env" -}}
 {{- $ := first . -}}
 {{- $gateway := eq (last .) "gateway" -}}
@@ -298,9 +242,7 @@ volumeMounts:
 {{- if include "dhp.attaches" . -}}
   {{- include "dhp.attachAgent" (list . $agent) -}}
 {{- else if .Values.agent.hook -}}
-  {{- $_ := set $agent "env" (include "dhp.hookedEnv" . | fromJson).env -}}
-  {{- $mount := dict "name" "dhp-hook" "mountPath" "/dhp-hook" "readOnly" true -}}
-  {{- $_ := set $agent "volumeMounts" (append ($agent.volumeMounts | default list) $mount) -}}
+  {{- fail "agent.hook was removed, and without it nothing would be recorded: set agent.attach=true" -}}
 {{- end -}}
 {{- $mounts := $agent.volumeMounts | default list -}}
 {{- if not (contains "\"mountPath\":\"/tmp\"" (toJson $mounts)) -}}

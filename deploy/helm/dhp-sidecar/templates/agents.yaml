@@ -5,9 +5,6 @@
 {{- if and $peers (lt (int .Values.replicas) 3) }}
 {{- fail "shape peers needs at least 3 replicas for a majority: for fewer, set shape=postgres" }}
 {{- end }}
-{{- if int (include "dhp.voterWaitSeconds" (list . "agent")) }}
-{{- include "dhp.requireEarlierVoters" . }}
-{{- end }}
 {{- if not (include "dhp.attaches" .) }}
 # The agent does not attach, because {{ include "dhp.whyUnattached" . }}. To record all its work, set agent.attach=true.
 {{- end }}

@@ -4,7 +4,7 @@ kind: Deployment
 metadata: {{- include "dhp.metadata" (list . "-gateway") | nindent 2 }}
 spec:
   replicas: {{ .Values.gateway.replicas }}
-  minReadySeconds: {{ empty (include "dhp.earlierGateways" .) | ternary 5 60 }}
+  minReadySeconds: 5
   strategy:
     rollingUpdate: {maxSurge: 100%, maxUnavailable: 0}
   selector:

@@ -22,7 +22,7 @@ spec:
     matchLabels: {{- $selector | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: 8470}, {port: 8473}{{ if include "dhp.earlierGateways" $ }}, {port: 8472}{{ end }}]
+    - ports: [{port: 8470}, {port: 8473}]
       from:
         - podSelector:
             matchLabels: {{- include "dhp.selector" $ | nindent 14 }}

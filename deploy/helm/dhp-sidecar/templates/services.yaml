@@ -31,16 +31,3 @@ metadata: {{- include "dhp.metadata" (list . "-peers") | nindent 2 }}
 data:
   urls: {{ include "dhp.peers" . | quote }}
 {{- end }}
-{{- with include "dhp.earlierGateways" . }}
-{{- range $name, $label := dict "earlier" (dict "pod-template-hash" .) "newer" (dict "dhp-sidecar/chart" "2") }}
----
-{{- /* For the init container in _earlier.tpl. */}}
-apiVersion: v1
-kind: Service
-metadata: {{- include "dhp.metadata" (list $ (print "-" $name)) | nindent 2 }}
-spec:
-  clusterIP: None
-  publishNotReadyAddresses: {{ eq $name "earlier" }}
-  selector: {{ merge (include "dhp.componentSelector" (list $ "gateway") | fromYaml) $label | toJson }}
-{{- end }}
-{{- end }}

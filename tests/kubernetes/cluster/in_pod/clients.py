@@ -1,7 +1,7 @@
 """Clients that ask for stories until ``/tmp/stop`` exists, and print a line of JSON as each begins and ends.
 
 Two of three stream with the stock SDK, and the third sends blocking messages. All then read their task. They never
-retry, unless ``RETRY`` is set. They share a pool of connections, unless ``RECONNECT`` is set.
+retry, unless ``RETRY`` is set. They share a pool of connections.
 """
 
 import asyncio
@@ -62,9 +62,8 @@ async def client(web, number):
 
 
 async def main():
-    limits = httpx.Limits(max_keepalive_connections=0 if os.environ.get("RECONNECT") else None)
     headers = {"Authorization": f"Bearer {os.environ['KEY']}"}
-    async with httpx.AsyncClient(headers=headers, timeout=TASK_S, limits=limits) as web:
+    async with httpx.AsyncClient(headers=headers, timeout=TASK_S) as web:
         await asyncio.gather(*(client(web, number) for number in range(CLIENTS)))
 
 
