@@ -6,7 +6,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -27,7 +26,7 @@ from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.calls.stored.ledger import CallLedger
 from bridge.jsontext import Json
 from bridge.lifecycle import answered
-from bridge.lifecycle.coverage import LEFT_OPEN, UNRECORDED, Use
+from bridge.lifecycle.coverage import UNRECORDED, Use
 from bridge.lifecycle.handoff import Handoff
 from bridge.resume.bookkeeping import covers_database, covers_file, private_directories
 from bridge.resume.loops import TaskLoops
@@ -156,13 +155,11 @@ def may_meet_changed_files(handoff: Handoff) -> bool:
     return calls.may_have_changed_files and (Verb.STARTED in verbs or not coverage.is_guarded)
 
 
-def remedy(use: Use, option: str = "") -> str:
-    """Returns how to protect a use, or to declare it harmless. ``option`` records the functions that made it."""
+def remedy(use: Use) -> str:
+    """Returns how to protect a use, or to declare it harmless."""
     verb, name = use
     protect = (
-        f"to record it, give the sidecar {option}"
-        if option
-        else "do that in a Python function that --record-function names, or that has the decorator @recorded"
+        "do that in a Python function that --record-function names, or that has the decorator @recorded"
         if verb in ("used", "started")
         else "give --workspace a directory that holds it"
     )
@@ -235,7 +232,6 @@ class Protection(NamedTuple):
         was_unattached, is_checked: see ``Coverage``.
         costs: the other costs of a kill, each after its cause.
         exemptions: the uses that the gate has exempted, each with its rule.
-        options: the ``--record-function`` that would record a use, where one is known.
         recovery: what a kill leads to. ``REPEAT`` is a replay that repeats unrecorded uses.
         books: the places that are the application's bookkeeping.
         resumed, own_writes: see ``CallLedger``.
@@ -248,7 +244,6 @@ class Protection(NamedTuple):
     is_checked: bool = False
     costs: Sequence[tuple[str, str]] = ()
     exemptions: Sequence[tuple[Use, Exempt]] = ()
-    options: Mapping[Use, str] = {}
     recovery: str = REPLAY
     books: Sequence[str] = ()
     resumed: Json | None = None
@@ -264,15 +259,10 @@ class Protection(NamedTuple):
         costs = [*_costs(handoff, exemptions, has_late_use=has_late_use).items()]
         verdict = (PROTECTED_EXCEPT if uses or costs else PROTECTED) if is_observed else NOT_OBSERVED
         harmless = [(kind, name) for kind, name in found if name in coverage.declared]
-        options = {
-            ("used", name): f"--record-function {shlex.quote(','.join(sorted(functions)))}"
-            for name, functions in coverage.functions.items()
-            if LEFT_OPEN not in functions
-        }
         calls = handoff.calls or CallLedger()
         recovery = _recovery(handoff, uses, is_observed=is_observed)
         return cls(
-            verdict, uses, harmless, coverage.was_unattached, coverage.is_checked, costs, exemptions, options,
+            verdict, uses, harmless, coverage.was_unattached, coverage.is_checked, costs, exemptions,
             recovery, sorted(calls.books), calls.resumed, sorted(calls.own_writes),
         )  # fmt: skip
 
@@ -350,11 +340,9 @@ class Protection(NamedTuple):
         if _is_books(use, self.books, self.own_writes):
             return "the agent's own bookkeeping, which a re-run writes again"
         if self.recovery == RESUME:
-            return _IN_A_LOOP + (
-                f". To record it, give the sidecar {self.options[use]}" if use in self.options else ""
-            )
-        is_unobserved = self.verdict == NOT_OBSERVED and use[0] == "used" and use not in self.options
-        return UNOBSERVED_REMEDY if is_unobserved else remedy(use, self.options.get(use, ""))
+            return _IN_A_LOOP
+        is_unobserved = self.verdict == NOT_OBSERVED and use[0] == "used"
+        return UNOBSERVED_REMEDY if is_unobserved else remedy(use)
 
     def as_json(self) -> Json:
         """Returns the verdict as ``show --json`` prints it."""
@@ -363,9 +351,7 @@ class Protection(NamedTuple):
             "recovery": self.recovery,
             **({"resumed": self.outcome} if self.resumed else {}),
             "uses": [
-                {"verb": verb, "name": name, "remedy": self._remedy((verb, name))}
-                | ({"option": self.options[verb, name]} if (verb, name) in self.options else {})
-                for verb, name in self.uses
+                {"verb": verb, "name": name, "remedy": self._remedy((verb, name))} for verb, name in self.uses
             ],
             "repeatable": [name for _, name in self.harmless],
             "costs": [{"cause": cause, "cost": cost} for cause, cost in self.costs],

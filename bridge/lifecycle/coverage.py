@@ -21,9 +21,6 @@ NOT_SEEN: Final = "not recorded"
 SEEN_LATE: Final = "recorded later"
 """The ``reason`` in a second such entry, which withdraws the first: the command had not started yet."""
 
-LEFT_OPEN: Final = "-"
-"""The ``function`` of a use whose function shares a page or a transaction with another."""
-
 Use = tuple[str, str]
 """A verb, and the address, path or program that it was done to."""
 
@@ -41,7 +38,6 @@ class Coverage:
         has_gap: a run was not observed, or not all the time.
         further: the uses that the ledger lacks: those that the agent's sockets showed, and those of an original.
         declared: the addresses and names that were declared repeatable when they were used.
-        functions: by address, the agent's functions that have used it, as items of ``--record-function``.
         unreviewed: the uses since an operator last allowed a re-run.
         has_unreviewed_gap: there was such a gap since an operator last allowed a re-run.
         was_unattached: a run's agent should have attached to its sidecar, and had not.
@@ -60,7 +56,6 @@ class Coverage:
     has_gap: bool = False
     further: dict[Use, None] = field(default_factory=dict)
     declared: set[str] = field(default_factory=set)
-    functions: dict[str, set[str]] = field(default_factory=dict)
     unreviewed: set[Use] = field(default_factory=set)
     has_unreviewed_gap: bool = False
     was_unattached: bool = False
@@ -108,8 +103,6 @@ class Coverage:
         elif phase in (CallPhase.UNRECORDED, CallPhase.OUTSIDE):
             verb, name = body.get("use") or ("used", body["address"])
             self.unreviewed.add((verb, name))
-            if "function" in body:
-                self.functions.setdefault(name, set()).add(body["function"])
             (self.declared.add if "repeatable" in body else self.declared.discard)(name)
 
     def _note_step(self, phase: str | None, body: Mapping[str, Any]) -> None:

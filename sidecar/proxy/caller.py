@@ -230,7 +230,7 @@ class Caller:
     def _is_functions_browser(self, token: str, env: Mapping[str, str]) -> bool:
         """Whether a running function has started Playwright's browser, and no page was opened outside one."""
         is_own = "PW_LANG_NAME" in env and token in self._recorder.attribution.functions
-        return is_own and not any(each.uses.browsing for each in self._recorder.runs_of(""))
+        return is_own and not any(run.uses.has_opened_page for run in self._recorder.runs_of(""))
 
     async def _guard(self, server: Origin, command: CommandSession | None) -> None:
         """Journals or refuses the connection of a program that lacks the proxy's password or its CA.

@@ -150,8 +150,8 @@ class Endpoints:
         if address.isprintable() and address and not self._proxy.is_harmless(address):
             if not (facts := report.get("facts", "")) and await self._proxy.is_own(address):
                 return await self._recorder.gate.note_own_server(token, address, may_store=True)
-            function, callers = report.get("function", ""), report.get("callers", "").split(",")
-            return await self._recorder.gate.note_connection(token, address, facts, function, callers)
+            callers = report.get("callers", "").split(",")
+            return await self._recorder.gate.note_connection(token, address, facts, callers)
         return {}
 
     async def _take_upload(self, target: str, envelope: Envelope) -> bool:

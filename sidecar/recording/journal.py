@@ -161,8 +161,8 @@ class CallJournal:
             text = " ".join(f"{name} {change[name][:200]}" for name in ("wrote", "started") if name in change)
             await self.committed(self.append({"phase": CallPhase.LOCAL, "call": 0, "change": text}))
 
-    async def note_unrecorded(self, address: str, function: str = "") -> None:
-        """Commits a round's first use of an address that is not recorded, and a run's first by each function.
+    async def note_unrecorded(self, address: str) -> None:
+        """Commits a round's first use of an address that is not recorded.
 
         A slow store delays that only briefly, unless a review depends on it.
 
@@ -174,11 +174,9 @@ class CallJournal:
             address = FURTHER_ADDRESSES
         declaration = self._declaration("used", address)
         must_commit = not declaration and run.journal is not None and run.journal.handoff.coverage.must_know_uses
-        is_new = bool(function) and not declaration and run.uses.note_function(address, function)
         is_journalled = address in run.uses.unrecorded and (declaration or ("used", address) in run.uses.of_round)
-        if is_new or not is_journalled:
-            entry = {"phase": CallPhase.UNRECORDED, "call": 0, "address": address} | declaration
-            self.append(entry | ({"function": function} if is_new else {}))
+        if not is_journalled:
+            self.append({"phase": CallPhase.UNRECORDED, "call": 0, "address": address} | declaration)
             run.uses.unrecorded.add(address)
             run.uses.of_round.add(("used", address))
         elif not must_commit:

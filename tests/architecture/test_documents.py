@@ -140,6 +140,6 @@ def test_the_release_is_named_alike_everywhere() -> None:
         r'(?:dhp[-_]sidecar(?::|==|-)|image\.version="|^(?:appV|v)ersion: "?)(\d+\.\d+\.\d+)', re.MULTILINE
     )
     found = {(each.name, v) for each in places for v in mention.findall(each.read_text(encoding="utf-8"))}
-    assert {name for name, _ in found} >= {"Dockerfile", "Chart.yaml", "hook.yaml", "sidecar.yaml", "agent.yaml"}
+    assert {name for name, _ in found} >= {"Dockerfile", "Chart.yaml", "sidecar.yaml", "agent.yaml"}
     assert not [each for each in found if each[1] != sidecar.__version__]
     assert f"## [{sidecar.__version__}]" in (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")

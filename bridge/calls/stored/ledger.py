@@ -27,8 +27,7 @@ may hold a secret are encrypted together in ``sealed``.
 - ``child``: the id or a new state of the task that the call, an A2A message, has begun or continued.
 - ``local``: a run wrote a file or started a program, and no workspace is saved. It is about no call.
 - ``unrecorded``: the agent is about to use a connection to an ``address`` that is not recorded. About no call.
-  With ``repeatable``, here and in ``outside``, the sidecar had a declaration for it. Its ``function`` is only
-  for ``show`` to suggest; an address has an entry for each.
+  With ``repeatable``, here and in ``outside``, the sidecar had a declaration for it.
 - ``outside``: the agent is about to make another ``use`` of something that is neither recorded nor saved, as a
   verb and its object. With ``may_store``, it may keep state there. Its ``rule`` is the exemption of
   ``bridge.admission``, or "". About no call.

@@ -1,8 +1,7 @@
 """Gathers the facts about a use, asks ``bridge.admission``, and journals its answer. A rehearsal's use is refused.
 
 A hook reports to ``GET /.dhp/local?ACTION=TARGET``, or for an address to ``GET /.dhp/unrecorded?address=``, and
-waits for the answer. It may add its ``facts`` and ``callers``, a file's ``real`` path, and for an address the
-agent's ``function`` that uses it. The answer may have:
+waits for the answer. It may add its ``facts`` and ``callers``, and a file's ``real`` path. The answer may have:
 
 - ``refused``: the operation fails.
 - ``rule``: the exemption.
@@ -122,7 +121,7 @@ class Gate:
             self._attribution.note_checked(is_checked=bool(self.system.directory))
             return {"new": True} if is_new else {}
         elif action == "browses" and (run := self._attribution.active(token)) is not None:
-            run.uses.browsing[name] = None
+            run.uses.has_opened_page = True
         elif action == "read":
             return await self._note_read(self._attribution.active(token), name)
         elif action in ("used", "loaded") and not is_in_step:  # a driver; any run may use one that is loaded
@@ -135,7 +134,7 @@ class Gate:
         return {}
 
     async def note_connection(
-        self, token: str, address: str, facts: str = "", function: str = "", callers: Sequence[str] = ()
+        self, token: str, address: str, facts: str = "", callers: Sequence[str] = ()
     ) -> Json:
         """Takes a report about a connection that does not lead through the proxy, or about a database."""
         use = Use(Verb.USED, address, _facts(facts))
@@ -147,7 +146,7 @@ class Gate:
         if is_database_client(callers):
             self.system.databases[await self.as_declared(address)] = None
         self.system.note_report(use, token)
-        return await self._note_address(token, use, function) or self._lifetime(token, use)
+        return await self._note_address(token, use) or self._lifetime(token, use)
 
     async def note_own_server(self, token: str, address: str, *facts: Fact, may_store: bool) -> Json:
         """Like ``note_connection``, for a server that is one of the agent's processes."""
@@ -174,7 +173,7 @@ class Gate:
         self.system.note_report(use, "", is_foreign=True)
         return {} if self._attribution.runs_of("") else {"idle": True}
 
-    async def _note_address(self, token: str, use: Use, function: str = "") -> Json:
+    async def _note_address(self, token: str, use: Use) -> Json:
         address = await self.as_declared(use.target)
         use = use._replace(target=address)
         host, _, port = address.rpartition(":")
@@ -182,7 +181,7 @@ class Gate:
             server.covers(host.strip("[]").lower(), int(port)) for server in self._issuers
         ):
             use = use.having(Fact.PROTOCOL)
-        return await self.note(token, use, write=lambda journal: journal.note_unrecorded(address, function))
+        return await self.note(token, use, write=lambda journal: journal.note_unrecorded(address))
 
     async def _note_seen(self, run: Run, use: Use) -> None:
         if use.verb == Verb.USED:
@@ -209,9 +208,8 @@ class Gate:
             return {"refused": "it may belong to a run that was given up, or that may only replay"}
         for run in runs:
             is_covered = is_in_step and run.token == token and run.journal is not None
-            for function in [] if is_covered else [*run.uses.browsing] or [""]:
-                if "refused" in (answer := await self.note_connection(run.token, address, function=function)):
-                    return answer
+            if not is_covered and "refused" in (answer := await self.note_connection(run.token, address)):
+                return answer
         return {}
 
     async def as_declared(self, address: str) -> str:

@@ -27,7 +27,6 @@ from bridge.calls.spend import Spend
 from bridge.calls.stored.requests import RequestWriter
 from bridge.forks.retries import RETRY
 from bridge.jsontext import object_at
-from bridge.lifecycle.coverage import LEFT_OPEN
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.steps.attribution import Finished, Suspect
@@ -401,9 +400,6 @@ class OpenCalls:
             self.waited_at = time.monotonic()
 
 
-FUNCTIONS_MAX, FUNCTION_LENGTH_MAX = 32, 300
-
-
 @dataclass(eq=False, slots=True)
 class RunUses:
     """The gate's notes about the files, programs and connections that a run uses outside its steps.
@@ -412,8 +408,7 @@ class RunUses:
         note, note_call: see ``note_use`` and ``note_call`` of ``UnrecordedWatch``.
         unrecorded: the addresses of the connections that are journalled as not recorded.
         connected: the databases among them to which the agent had a connection at the system check's last look.
-        functions: each of those addresses with an agent's function that has used it.
-        browsing: the agent's functions that have opened a page in a browser.
+        has_opened_page: code outside a recorded function has opened a page in a browser.
         unmetered: the addresses among those that lead to a model.
         files_reported: how many files of the workspace the hook has reported.
         left_open: the files that have changed during the turn, and that the agent still has open.
@@ -429,8 +424,7 @@ class RunUses:
     note_call: Callable[[Call], None] = lambda _: None
     unrecorded: set[str] = field(default_factory=set)
     connected: set[str] = field(default_factory=set)
-    functions: set[tuple[str, str]] = field(default_factory=set)
-    browsing: dict[str, None] = field(default_factory=dict)
+    has_opened_page: bool = False
     unmetered: set[str] = field(default_factory=set)
     files_reported: int = 0
     left_open: set[str] = field(default_factory=set)
@@ -445,17 +439,6 @@ class RunUses:
         """Has each use journalled again. Nothing may be awaited between this and the model call's entry."""
         self.round += 1
         self.of_round.clear()
-
-    def note_function(self, address: str, function: str) -> bool:
-        """Returns whether a function's use of an address is to be journalled."""
-        has_room = function == LEFT_OPEN or len(self.functions) < FUNCTIONS_MAX
-        if (
-            is_new := has_room
-            and len(function) <= FUNCTION_LENGTH_MAX
-            and (address, function) not in self.functions
-        ):
-            self.functions.add((address, function))
-        return is_new
 
 
 @dataclass(eq=False, slots=True)

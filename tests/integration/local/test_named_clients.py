@@ -1,4 +1,4 @@
-"""Tools with real clients that are not recorded: ``show`` suggests the option, and with it a kill repeats nothing.
+"""Tools with real clients that are not recorded: with ``--record-function``, a kill repeats nothing.
 
 A case is skipped unless its library can be imported, and ``mongod``, ``mysqld`` or Chromium is on ``PATH``.
 """
@@ -14,7 +14,7 @@ import pytest
 
 from sidecar.testing.processes import free_port, wait_for
 from tests.integration.local.conftest import SLOW_S
-from tests.integration.local.test_named_functions import agent_with, suggested
+from tests.integration.local.test_named_functions import agent_with
 from tests.integration.support.browser import CHROMIUM, FLAGS
 from tests.integration.support.origin import Handler, origin
 
@@ -128,16 +128,14 @@ async def check(local, tools, count):
     await local.start(agent)
     first = local.send(TASK)
     assert "Traceback" not in await local.result(first)
-    option = await suggested(local, first)
-    assert (option, count()) == (["--record-function", "shop.tools:use"], 1), await local.command(
-        "show", first.task_id
-    )
+    assert "not recorded" in await local.command("show", first.task_id)
+    assert count() == 1
     local.sidecar.signal(signal.SIGTERM)
     await local.sidecar.exited(SLOW_S)
     local.stage.processes.remove(local.sidecar)
     (local.stage.directory / "notes.log").unlink()  # so that the next agent holds
 
-    await local.start(agent, "--unrecorded", "review", *option)
+    await local.start(agent, "--unrecorded", "review", "--record-function", "shop.tools:use")
     await local.kill_agent(second := local.send(TASK, "hold()"))
 
     await second.ended(SLOW_S)
@@ -223,4 +221,3 @@ async def test_a_browser_that_outlives_its_function_still_works(local, site):
 
     assert str(site.seen).count("/order/tea") == 1
     assert "not recorded: shop.test:80" in await local.command("show", task.task_id)
-    assert await suggested(local, task) == []

@@ -1,10 +1,6 @@
-"""``--record-function`` in a real agent that is killed, and the option that ``show`` suggests."""
+"""``--record-function`` in a real agent that is killed."""
 
-import json
-import shlex
-import socket
 import sys
-from contextlib import ExitStack
 from textwrap import dedent
 
 import pytest
@@ -89,15 +85,6 @@ def agent_with(directory, script="", **modules):
     return [sys.executable, directory / "main.py"]
 
 
-async def suggested(local, task):
-    """Returns the words of the options that ``show`` prints for a task."""
-    uses = json.loads(await local.command("show", task.task_id, "--json"))["protection"]["uses"]
-    options = dict.fromkeys(each["option"] for each in uses if "option" in each)
-    shown = await local.command("show", task.task_id)
-    assert all(each in shown for each in options)
-    return shlex.split(" ".join(options))
-
-
 @pytest.mark.parametrize("last_line", ["", "gc.freeze()"])
 async def test_a_rerun_does_not_call_the_named_functions(local, last_line):
     agent = agent_with(local.stage.directory, f"{SCRIPT}    {last_line}", tools=TOOLS, plugin=TOOLS)
@@ -178,100 +165,3 @@ async def test_an_agent_without_the_hook_is_logged(local):
 def test_a_malformed_item_is_refused_with_its_cause(items, cause):
     with pytest.raises(ConfigError, match=cause):
         RecordOptions(functions=items).named_functions()
-
-
-CLIENT = """
-    import socket
-
-    class Client:
-        def __init__(self, port):
-            self.socket = socket.create_connection(("127.0.0.1", port))
-
-        def send(self, *_):
-            self.socket.sendall(b"x")
-            return self
-
-        execute = commit = goto = new_page = send
-
-        def close(self):
-            self.socket.close()
-
-    class Page(Client):
-        pass
-"""
-USERS = """
-    from client import Client, Page
-
-    def connect(port):
-        return Client(port)
-
-    def order(port):
-        connect(port).send()
-
-    def refund(port):
-        [Client(port).send() for _ in "a"]
-
-    class Shop:
-        def __init__(self, port):
-            self.client = Client(port)
-
-        def sell(self):
-            self.client.send()
-
-    def insert(port):
-        Client(port).execute("INSERT INTO orders VALUES (1)").commit()
-
-    def select(port):
-        Client(port).execute("SELECT * FROM orders")
-
-    def begin(port):
-        Client(port).execute("INSERT INTO orders VALUES (1)")
-
-    def finish(port):
-        Client(port).commit()
-
-    def fetch(port):
-        page = Page(port).new_page()
-        visit(page)
-        page.close()
-
-    def open_page(port):
-        Page(port).new_page().goto()
-
-    def visit(page):
-        page.goto()
-
-    def give_page(port):
-        page = Page(port)
-        page.send()
-        return page
-"""
-SUGGESTIONS = {
-    "order(port); refund(port)": "shop.users:order,shop.users:refund",
-    "Shop(port).sell()": "shop.users:Shop.sell:ignore=self",
-    "insert(port)": "shop.users:insert",
-    "select(port)": "shop.users:select",
-    "fetch(port)": "shop.users:fetch",
-    "connect(port)": "",
-    "begin(port)": "",
-    "finish(port)": "",
-    "insert(port); begin(port)": "",
-    "open_page(port)": "",
-    "visit(Page(port))": "",
-    "give_page(port)": "",
-}
-
-
-async def test_show_suggests_only_functions_that_leave_nothing_open(local):
-    (library := local.stage.directory / "site-packages").mkdir()
-    (library / "client.py").write_text(dedent(CLIENT))
-    script = f"sys.path.append({str(library)!r}); from shop.users import *"
-    await local.start(agent_with(local.stage.directory, script, users=USERS))
-    with ExitStack() as stack:
-        ports = [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in SUGGESTIONS]
-        task = local.send(*(f"port = {port}; {code}" for port, code in zip(ports, SUGGESTIONS, strict=True)))
-        assert await local.result(task) == "None"
-
-    uses = json.loads(await local.command("show", task.task_id, "--json"))["protection"]["uses"]
-    options = {each["name"]: each.get("option", "").removeprefix("--record-function ") for each in uses}
-    assert dict(zip(SUGGESTIONS, (options[f"127.0.0.1:{port}"] for port in ports), strict=True)) == SUGGESTIONS

@@ -272,15 +272,6 @@ def test_a_command_that_is_seen_late_costs_nothing(late, verdict):
     assert Protection.of(fold(KNOWN, *begun, *unseen, *seen), HOME).verdict == verdict
 
 
-def test_the_functions_behind_an_address_are_suggested_unless_one_leaves_something_open():
-    named = [used("a:1", function="shop:pay"), used("a:1", function="my shop.py:order"), used("a:1")]
-    shared = [used("b:1", function="shop:pay"), used("b:1", function="-")]
-    first, second = Protection.of(fold(KNOWN, *named, *shared), HOME).as_json()["uses"]
-    assert first["option"] == "--record-function 'my shop.py:order,shop:pay'"
-    assert first["option"] in first["remedy"]
-    assert "option" not in second
-
-
 LOOP = call("intent", 4, label="POST model", has_tools=True, checkpoint="clear")
 JOBS = outside("wrote", "/srv/jobs.jsonl"), call("books", places=["/srv/jobs.jsonl"])
 

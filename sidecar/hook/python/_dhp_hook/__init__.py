@@ -16,12 +16,11 @@ from . import patching, runs, variables
 from .lazy import TYPE_CHECKING, Any, Lazy, load
 
 if TYPE_CHECKING:
-    from . import named, suggestions
+    from . import named
     from .drawn import caches
     from .uses import changes, presence
 else:
     named = Lazy("named")
-    suggestions = Lazy("suggestions")
     caches = Lazy("drawn.caches")
     changes = Lazy("uses.changes")
     presence = Lazy("uses.presence")
@@ -196,7 +195,6 @@ def install() -> None:
     on_import(SIGNALS)
     if not runs.IS_COMMAND:
         runs.at_message += [lambda run: presence.on_message(run), lambda run: caches.evict(run)]
-        runs.name_function.append(lambda: suggestions.function_at_work())
         on_import(SESSIONS, {"logging": "logging.patch", "redis.cache": "redis.patch_cache"})
         on_import(MAIL, REDIS, SOCKETS, NATIVE, UNRECORDED, DATABASES)
         on_import(DATABASES_ON_SOCKETS if variables.HOOK["DHP_PROXY_HOSTS"] == "*" else {})

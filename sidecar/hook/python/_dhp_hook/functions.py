@@ -131,15 +131,6 @@ class Recorded:
         return state
 
 
-def is_recognizable(value: object) -> bool:
-    """Whether a re-run can recognize a call by an argument or a captured variable."""
-    try:
-        _described(_state(value, ()))
-    except values.Unsupported:
-        return False
-    return True
-
-
 def _described(value: object) -> Any:
     return values.described(value, _client_state)
 

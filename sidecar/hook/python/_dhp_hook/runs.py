@@ -33,8 +33,6 @@ at_request: "list[Callable[[], None]]" = []
 at_first_message: "list[Callable[[], None]]" = []
 at_message: "list[Callable[[Run], None]]" = []
 """``install`` fills these with the work that must precede each request, the first message, and each message."""
-name_function: "list[Callable[[], str]]" = []
-"""``install`` adds ``suggestions.function_at_work``."""
 lock = RLock()
 """Guards all of the hook's tables. It is one lock, so that a forked child can reset it."""
 

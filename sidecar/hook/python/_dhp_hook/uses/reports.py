@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
 REMEMBERED_MAX = 4096
 FILE_ACTIONS = ("wrote", "appended", "created")
-LEFT_OPEN = "-"
-"""Stands for a function that shares a page or a transaction. Then no function is suggested for that address."""
 _TARGET_MAX = 1000
 _FUNCTIONS_MAX, _FRAMES_MAX = 6, 24
 _STANDARD_LIBRARY = (os.path.dirname(os.__file__), "<frozen ")
@@ -33,7 +31,7 @@ class Answers:
     """The gate's answers for one run, or for the code without a run since the last message.
 
     Attributes:
-        known: by action, target, facts, function and callers. The target is "" if the answer holds for any.
+        known: by action, target, facts and callers. The target is "" if the answer holds for any.
         of_round: likewise, those that hold only until ``begin_round``.
         covered: the directories whose files need no report, each with a final slash.
     """
@@ -87,13 +85,12 @@ def report(action: str, target: str, facts: Sequence[str] = (), called_by: Seque
         return {}
     run, facts = runs.current(), (*facts, *["store"] * runs.in_store.get())
     token = run.token if run else runs.foreign_token()
-    function = _function_at_work() if action == "address" and not facts else ""
-    exact, general = ((action, each, facts, bool(token), function, *called_by) for each in (target, ""))
+    exact, general = ((action, each, facts, bool(token), *called_by) for each in (target, ""))
     of_round = answers.of_round  # if a round begins meanwhile, the answer is not kept for it
     if (answer := of_round.get(exact, answers.known.get(exact, answers.known.get(general)))) is not None:
         return answer
     called_by = callers()[0] if action == "address" else called_by  # only now: every socket's write comes here
-    more = {"facts": ",".join(facts), "callers": ",".join(called_by), "function": function}
+    more = {"facts": ",".join(facts), "callers": ",".join(called_by)}
     if action in FILE_ACTIONS:
         more["real"] = system.realpath(target)[-_TARGET_MAX:]
     path = "unrecorded" if action == "address" else "local"
@@ -119,15 +116,10 @@ def report(action: str, target: str, facts: Sequence[str] = (), called_by: Seque
     return answer
 
 
-def _function_at_work() -> str:
-    run = runs.current()
-    return "" if run is None or run.token.startswith("fn") else "".join(each() for each in runs.name_function)
-
-
 def note_browsing() -> None:
-    """Names the function that opens a page, for the addresses that the run's browser will use."""
+    """Reports that a page is opened outside a recorded function."""
     if (run := runs.current()) is not None and not run.token.startswith("fn"):
-        report("browses", _function_at_work() or LEFT_OPEN)
+        report("browses", "a page")
 
 
 def send(path: str, name: str, text: str, token: str, **more: str) -> dict[str, Any]:

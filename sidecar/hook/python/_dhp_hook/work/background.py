@@ -263,7 +263,7 @@ def bound(function: Function, start: Start | None = None) -> Function:
 
 def _only_waits_for_thread(start: Any) -> bool:
     """Whether the calling code is a task such as ``create_task(to_thread(f))``. Its work is that of the thread."""
-    task = start.future() if type(start) is Start else None
+    task: Any = start.future() if type(start) is Start else None
     is_calling = hasattr(task, "get_coro") and getattr(task.get_coro(), "cr_running", False)
     return is_calling and all(map(_is_plumbing, start.frames()))
 
