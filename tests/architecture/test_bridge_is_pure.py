@@ -18,6 +18,7 @@ PURE = frozenset(
         "enum", "fnmatch", "functools", "hashlib", "heapq", "itertools", "json", "math", "operator", "orjson",
         "re", "string", "struct", "types", "typing", "unicodedata", "urllib.parse", "uuid", "contextlib", "hmac",
         "zlib", "stat",
+        "importlib.resources", "tomllib",  # for the data files that are installed with it
     }
 )  # fmt: skip
 CHANCE_OR_CLOCK = frozenset(

@@ -1,6 +1,6 @@
 """The API that a request belongs to, and whether sending it may change something.
 
-``ENDPOINTS`` describes third-party services, each row with its source, and ``aws`` AWS's reads. A path alone
+``endpoints.toml`` describes third-party services, each row with its source, and ``aws`` AWS's reads. A path alone
 is rarely proof: ``POST /messages`` may ask a model or send a text message. So a row also names the host or members
 of the body, and a request that matches no row is an effect unless its method is safe.
 """
@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from bridge.calls.services import aws
+from bridge.calls.services.data_files import data_file
 from bridge.calls.services.graphql import only_queries
 from bridge.incremental import mapped
 from bridge.jsontext import object_at, objects_in
@@ -92,254 +93,9 @@ class Endpoint(NamedTuple):
     unless: str = ""
 
 
-_ID = "[^/]+"
-_GOOGLE = r".+\.googleapis\.com"
-_LANGSMITH = "user-agent: langsmith-.+"
-_RUN_ID = "[0-9a-f-]{32,36}"
-_GRANT = "urn:ietf:params:oauth:grant-type:"
-_SEARCH_OPTIONS = (
-    "(?i)q|query|api_?key|k|top_?k|limit|offset|page|cursor|count|sort|filters?|type|topic|category|contents|days"
-    "|country|location|lang(uage)?|gl|hl|tbs|depth|time_range|autocorrect|auto_parameters|chunks_per_source"
-    r"|num(_?results)?|(max|include|exclude|search)_?\w+|(start|end)\w+date"
+ENDPOINTS: Final = tuple(
+    Endpoint(**row | {"api": Api(row["api"])}) for row in data_file("endpoints.toml")["endpoint"]
 )
-_SEARXNG_OPTIONS = (
-    "q|format|categories|category_.+|engines|language|pageno|time_range|safesearch|theme|timeout_limit"
-    "|(en|dis)abled_(plugins|engines)|image_proxy|autocomplete|results_on_new_tab"
-)
-_SCRAPE_ACTS = "actions profile domainTools alexandria webhook formats.changeTracking"
-
-# fmt: off
-ENDPOINTS: Final = (
-    # Models.
-    Endpoint(Api.OPENAI_CHAT, "OpenAI: Chat Completions", "/chat/completions", "messages"),
-    Endpoint(Api.OPENAI_RESPONSES, "OpenAI: Responses", "/responses", "model"),
-    Endpoint(Api.OPENAI_RESPONSES, "OpenAI: Responses, stored prompts", "/responses", "prompt input"),
-    Endpoint(Api.ANTHROPIC, "Anthropic: Messages", "/messages", "model messages"),
-    Endpoint(Api.ANTHROPIC, "Anthropic: Claude on Vertex AI", ":(rawPredict|streamRawPredict)",
-             "anthropic_version messages"),
-    Endpoint(Api.GEMINI, "Gemini API: models", ":generateContent", "contents"),
-    Endpoint(Api.GEMINI_STREAM, "Gemini API: models", ":streamGenerateContent", "contents"),
-    Endpoint(Api.GEMINI, "gemini-cli: CodeAssistServer", "/v1internal:generateContent", "model request"),
-    Endpoint(Api.GEMINI_STREAM, "gemini-cli: CodeAssistServer", "/v1internal:streamGenerateContent",
-             "model request"),
-    Endpoint(Api.MODEL, "Gemini API: models", ":(countTokens|computeTokens|embedContent|batchEmbedContents)"),
-    Endpoint(Api.MODEL, "Gemini API: Interactions", r"/v1\w*/interactions", "model input"),
-    Endpoint(Api.MODEL, "Vertex AI, KServe, TensorFlow Serving: prediction",
-             f"/(models|endpoints|versions|labels)/{_ID}:(predict|explain|serverStreamingPredict)",
-             "instances|inputs", unless="parameters.storageUri"),
-    Endpoint(Api.MODEL, "Vertex AI: partner models",
-             f"/publishers/{_ID}/models/{_ID}:(predict|rawPredict|streamRawPredict)",
-             unless="parameters.storageUri"),
-    Endpoint(Api.MODEL, "KServe: Open Inference Protocol", f"/v2/models/{_ID}(/versions/{_ID})?/infer", "inputs"),
-    Endpoint(Api.MODEL, "OpenAI: Embeddings, Moderations", "/(embeddings|moderations)", "input"),
-    Endpoint(Api.MODEL, "OpenAI: Completions; Mistral: FIM", "/completions", "model prompt"),
-    Endpoint(Api.MODEL, "Azure OpenAI: Completions", f"/deployments/{_ID}/completions", "prompt"),
-    Endpoint(Api.MODEL, "OpenAI: Responses", "/responses/(compact|input_tokens)", "model"),
-    Endpoint(Api.MODEL, "OpenAI: Decisions", "/decisions", "model input questions"),
-    Endpoint(Api.MODEL, "OpenAI: Images", "/images/(generations|edits)", "prompt"),
-    Endpoint(Api.MODEL, "OpenAI: Images", "/images/variations", "image"),
-    Endpoint(Api.MODEL, "OpenAI: Audio", "/audio/speech", "input"),
-    Endpoint(Api.MODEL, "OpenAI: Audio", "/audio/(transcriptions|translations)", "file|model"),
-    Endpoint(Api.MODEL, "Anthropic: token counting", "/messages/count_tokens", "model"),
-    Endpoint(Api.MODEL, "Anthropic: Text Completions", "/complete", "model prompt max_tokens_to_sample"),
-    Endpoint(Api.MODEL, "Ollama: API", "/api/(chat|generate|embed|embeddings|show)", "model"),
-    Endpoint(Api.MODEL, "botocore: bedrock-runtime",  # a stored prompt brings its own tools
-             "/model/(?!arn:[^/]*:prompt[/%]).+/(converse|converse-stream|invoke|invoke-with-response-stream|count-tokens)"),
-    Endpoint(Api.MODEL, "botocore: bedrock-runtime", f"/guardrail/.+/version/{_ID}/apply", "content"),
-    Endpoint(Api.MODEL, "botocore: sagemaker-runtime", f"^/endpoints/{_ID}/invocations(-response-stream)?",
-             host=r"runtime(-fips)?\.sagemaker\..+\.amazonaws\.com", unless="x-amzn-sagemaker-session-id"),
-    Endpoint(Api.MODEL, "Cohere: Chat", "/v2/chat", "model messages"),
-    Endpoint(Api.MODEL, "Cohere: API v1", "/v1/(chat|generate|classify|tokenize)", host=r"api\.cohere\.(com|ai)"),
-    Endpoint(Api.MODEL, "Cohere: Embed", "/v[12]/embed", "model texts|images|inputs"),
-    Endpoint(Api.MODEL, "Cohere, Jina, Voyage: Rerank", "/rerank", "query documents|texts"),
-    Endpoint(Api.MODEL, "Voyage: Embeddings", "/(multimodal|contextualized)embeddings", "model inputs"),
-    Endpoint(Api.MODEL, "Mistral: OCR", "/v1/ocr", "model document"),
-    Endpoint(Api.MODEL, "Hugging Face: Inference Providers", "/models/.+", "inputs",
-             host=r"(router|api-inference)\.huggingface\.co"),
-    Endpoint(Api.MODEL, "Hugging Face: Text Generation Inference", "^/generate(_stream)?", "inputs parameters"),
-    Endpoint(Api.MODEL, "Cloudflare: Workers AI", f"/accounts/{_ID}/ai/run/@.+", unless="queueRequest"),
-    Endpoint(Api.MODEL, "Replicate: predictions", "/predictions", "input", host=r"api\.replicate\.com"),
-    Endpoint(Api.MODEL, "ElevenLabs: text to speech", f"/v1/text-to-speech/{_ID}(/stream)?(/with-timestamps)?",
-             "text"),
-    Endpoint(Api.MODEL, "Deepgram: speech", "^/v1/(listen|speak)", host=r"api\.deepgram\.com"),
-
-    # Searches and polls.
-    Endpoint(Api.READ, "Tavily, Exa, Serper, Perplexity: search", r"^(/api)?(/v\d+)?/search", "query|q",
-             only=_SEARCH_OPTIONS),
-    Endpoint(Api.READ, "Tavily: API", "^/(search|extract|crawl|map)", host=r"api\.tavily\.com"),
-    Endpoint(Api.READ, "Exa: API", "^/(search|contents|findSimilar|answer)", host=r"api\.exa\.ai"),
-    Endpoint(Api.READ, "Serper: third-party clients", "^/(search|images|videos|news|places|shopping|scholar)?",
-             host=r"(google|scrape)\.serper\.dev"),
-    Endpoint(Api.READ, "Perplexity: Search", "^/search", host=r"api\.perplexity\.ai"),
-    Endpoint(Api.READ, "Firecrawl: Search, Map", r"^/v\d/(search|map)", host=r"api\.firecrawl\.dev",
-             unless="scrapeOptions.actions"),
-    Endpoint(Api.READ, "Elasticsearch, OpenSearch: search APIs",
-             r"^(?!.*/_(doc|create|update|scripts|alias|aliases|snapshot|\w*template)/)"
-             ".*/_(m?search(/template)?|count|mget|field_caps)", unless="ext"),
-    Endpoint(Api.READ, "Algolia: Search API", f"/1/indexes/{_ID}/(query|queries|browse|objects)"),
-    Endpoint(Api.READ, "Meilisearch: Search", f"/indexes/{_ID}/(search|facet-search|similar)"),
-    Endpoint(Api.READ, "Meilisearch, Typesense: multi-search", "/multi[-_]search", "queries|searches",
-             unless="conversation"),
-    Endpoint(Api.READ, "Azure AI Search: Documents", rf"/indexes(/{_ID}|\({_ID}\))/docs/search(\.post\.search)?"),
-    Endpoint(Api.READ, "Qdrant: Points",
-             f"/collections/{_ID}/points/(search|query|scroll|recommend|discover|count)(/batch|/groups)?"),
-    Endpoint(Api.READ, "Pinecone: data plane", "^/query", "topK vector|id|sparseVector"),
-    Endpoint(Api.READ, "Pinecone: data plane", f"^/(describe_index_stats|records/namespaces/{_ID}/search)"),
-    Endpoint(Api.READ, "Chroma: Records", rf"/api/v\d/(tenants/.+/)?collections/{_ID}/(query|get|search)"),
-    Endpoint(Api.READ, "Milvus: RESTful API", "/vectordb/entities/(search|hybrid_search|query|get)"),
-    Endpoint(Api.READ, "OpenAI: Vector stores", f"/vector_stores/{_ID}/search", "query"),
-    Endpoint(Api.READ, "botocore: bedrock-agent-runtime", f"/knowledgebases/{_ID}/retrieve", "retrievalQuery"),
-    Endpoint(Api.READ, "Notion: API", f"^/v1/(search|(databases|data_sources)/{_ID}/query)",
-             header="notion-version: .+"),
-    Endpoint(Api.READ, "Jira: Issue search", r"/rest/api/(\d|latest)/search(/jql|/approximate-count)?"),
-    Endpoint(Api.READ, "HubSpot: CRM search", rf"/crm/v\d/objects/{_ID}/(search|batch/read)"),
-    Endpoint(Api.READ, "Slack: Web API", r"^/api/(auth\.test|search\.\w+|[\w.]+\.(list|info|history|replies))",
-             host=r"(.+\.)?slack\.com"),
-    Endpoint(Api.READ, "Prometheus: HTTP API", "/api/v1/query_range", "query start end step"),
-    Endpoint(Api.READ, "gemini-cli: CodeAssistServer", "/v1internal:(loadCodeAssist|listExperiments)"),
-    Endpoint(Api.READ, "google-auth-library: getTokenInfo", "^/tokeninfo", host=_GOOGLE),
-    Endpoint(Api.READ, "Vertex AI: Veo", ":fetchPredictOperation", "operationName"),
-    Endpoint(Api.READ, "Google: API design guide, custom methods",
-             ":(search|searchText|searchNearby|batchGet|runQuery|runAggregationQuery|findNeighbors"
-             "|retrieveContexts|getIamPolicy|testIamPermissions)", host=_GOOGLE,
-             unless="session conversationalSearchSpec newTransaction readOptions.newTransaction"),
-    Endpoint(Api.READ, "Google: long-running operations", f"/operations/{_ID}[:/]wait", host=_GOOGLE),
-    Endpoint(Api.READ, "Google: discovery documents",
-             "(:(translateText|detectLanguage|lookup|listCollectionIds|(de|en)crypt|(batchG|g)etByDataFilter"
-             "|(batchR|r)un(Pivot|Realtime)?Reports?|validateAddress|computeRoutes|computeRouteMatrix)"
-             "|/(images:annotate|speech:recognize|text:synthesize|entries:list|places:autocomplete)"
-             "|/documents:(analyze(Entities|Sentiment)|(annotate|classify|moderate)Text)"
-             "|^/calendar/v3/freeBusy|^/language/translate/v2(/detect)?|/searchAnalytics/query)",
-             host=_GOOGLE, unless="readOptions.newTransaction"),
-    Endpoint(Api.READ, "Microsoft Graph: search, calendar",
-             rf"^/(v1\.0|beta)/(search/query|(me|users/{_ID})/calendar/getSchedule)",
-             host=r"graph\.microsoft\.com"),
-    Endpoint(Api.READ, "Azure Cosmos DB: Query Documents", f"/dbs/{_ID}/colls/{_ID}/docs", "query",
-             header=r"content-type: application/query\+json", only="query|parameters"),
-    Endpoint(Api.READ, "Dropbox: files",
-             "^/2/files/(search_v2|search/continue_v2|list_folder(/continue)?|get_metadata|download)",
-             host=r"(api|content)\.dropboxapi\.com"),
-    Endpoint(Api.READ, "Airtable: List records", f"^/v0/{_ID}/{_ID}/listRecords", host=r"api\.airtable\.com"),
-    Endpoint(Api.READ, "DeepL: Translate text", "^/v2/translate", host=r"api(-free)?\.deepl\.com"),
-    Endpoint(Api.READ, "Datadog: Logs", "/api/v2/logs/(events/search|analytics/aggregate)"),
-    Endpoint(Api.READ, "Git: gitprotocol-http", "/git-upload-pack",
-             header="content-type: application/x-git-upload-pack-request"),
-    Endpoint(Api.READ, "langsmith: Client", "/runs/(query|stats)", header=_LANGSMITH),
-    Endpoint(Api.READ, "botocore: s3", field="select-type: 2", header="authorization: AWS4-.+/s3/aws4_request.*"),
-    Endpoint(Api.READ, "Firecrawl: Scrape", r"^/v\d/scrape", "url", host=r"api\.firecrawl\.dev",
-             unless=_SCRAPE_ACTS),
-    Endpoint(Api.READ, "Firecrawl: Scrape, self-hosted", r"^/v\d/scrape", "url formats|onlyMainContent|origin",
-             unless=_SCRAPE_ACTS),
-    Endpoint(Api.READ, "Jina: Reader, Search", host=r"(eu[.-])?[rs]\.jina\.ai",
-             unless="injectPageScript injectFrameScript"),
-    Endpoint(Api.READ, "SearXNG: Search API", r"^|^(/searx(ng)?)?/search",
-             "q format|categories|engines|pageno|safesearch", only=_SEARXNG_OPTIONS),
-    Endpoint(Api.READ, "Qdrant: Points", f"/collections/{_ID}/points", "ids",
-             only="ids|with_payload|with_vectors?|shard_key"),
-    Endpoint(Api.READ, "Qdrant: Points", f"/collections/{_ID}/(facet|points/search/matrix/(pairs|offsets))",
-             only="key|limit|filter|exact|sample|using|shard_key"),
-    Endpoint(Api.READ, "Elasticsearch: ES|QL, EQL", f"^/(_query|{_ID}/_eql/search)", "query",
-             unless="keep_on_completion"),
-    Endpoint(Api.READ, "mem0ai: MemoryClient", r"^/v\d/memories/search", "query"),
-    Endpoint(Api.READ, "mem0ai: MemoryClient.get_all", "^/v[23]/memories", "filters", host=r"api\.mem0\.ai",
-             unless="messages"),
-    Endpoint(Api.READ, "mem0: REST server", "^/search", "query user_id|agent_id|run_id",
-             only="query|(user|agent|run)_id|filters|limit|top_k|threshold"),
-    Endpoint(Api.READ, "zep-cloud: searches",
-              rf"^/api/v\d/((graph|sessions(/{_ID})?)/search|graphs/{_ID}/(search/[\w-]+|context))", "query|text"),
-
-    # Telemetry.
-    Endpoint(Api.TELEMETRY, "OTLP/HTTP", "/v1/(traces|metrics|logs)",
-             header="content-type: application/x-protobuf.*"),
-    Endpoint(Api.TELEMETRY, "OTLP/HTTP", "", "resourceSpans|resourceMetrics|resourceLogs",
-             only="resource(Spans|Metrics|Logs)"),
-    Endpoint(Api.TELEMETRY, "openai-agents: tracing", "/v1/traces/ingest", "data"),
-    Endpoint(Api.TELEMETRY, "Langfuse: Ingestion", "/api/public/ingestion", "batch"),
-    Endpoint(Api.TELEMETRY, "langsmith: Client", f"^(/api/v1)?/runs(/batch|/multipart|/{_RUN_ID})?",
-             methods="POST PATCH", host=r"(.+\.)?api\.smith\.langchain\.com"),
-    *(Endpoint(Api.TELEMETRY, "langsmith: Client", path, members, header=sender, methods=method)
-      for sender in (_LANGSMITH, "x-api-key: ls(v2_|__).+")
-      for method, path, members in (
-          ("POST", "/runs", "run_type"), ("POST", "/runs/(batch|multipart)", ""),
-          ("PATCH", f"^(?!.*/annotation-queues/).*/runs/{_RUN_ID}", ""),
-      )),
-    Endpoint(Api.TELEMETRY, "LangSmith: Trace with API", "/runs",
-             "name inputs start_time|dotted_order|session_name",
-             field="run_type: llm|chain|tool|retriever|embedding|prompt|parser"),
-    Endpoint(Api.TELEMETRY, "LangSmith: Trace with API", f"/runs/{_RUN_ID}", "dotted_order trace_id",
-             methods="PATCH"),
-    Endpoint(Api.TELEMETRY, "Sentry: Envelopes", r"/api/\d+/envelope",
-             header="content-type: application/x-sentry-envelope"),
-    Endpoint(Api.TELEMETRY, "Datadog: trace agent", r"^/v0\.\d/(traces|stats)", methods="POST PUT",
-             header="datadog-meta-lang: .+"),
-    Endpoint(Api.TELEMETRY, "Datadog: LLM Observability", "/api/v2/llmobs"),
-    Endpoint(Api.TELEMETRY, "Zipkin: API v2", "^/api/v2/spans"),
-    Endpoint(Api.TELEMETRY, "Azure Monitor: ingestion", r"^/v2(\.1)?/track",
-             host=r".+\.(applicationinsights\.azure|services\.visualstudio)\.com"),
-    Endpoint(Api.TELEMETRY, "braintrust: logger", "^/logs3", "rows api_version"),
-    Endpoint(Api.TELEMETRY, "weave: trace server",
-             f"^(/v2/{_ID}/{_ID})?/(call/(start|end|upsert_batch)|calls/complete)", host=r"trace\.wandb\.ai"),
-    Endpoint(Api.TELEMETRY, "PostHog: Capture", "^/(batch|capture|i/v0/e|i/v1/(analytics|ai)/events)",
-             host=r".+\.posthog\.com"),
-    Endpoint(Api.TELEMETRY, "Datadog: Send logs", "^/api/v2/logs",
-             host=r"(http-intake\.logs\.(.+\.)?|browser-intake-(.+-)?)datadoghq\.(com|eu)"),
-    # The usage statistics that published agents send by default.
-    Endpoint(Api.TELEMETRY, "gemini-cli: ClearcutLogger", "^/log", host=r"play\.googleapis\.com"),
-    Endpoint(Api.TELEMETRY, "gemini-cli: CodeAssistServer", "/v1internal:recordCodeAssistMetrics"),
-    Endpoint(Api.TELEMETRY, "codex: analytics", "/codex/analytics-events/events", host=r"chatgpt\.com"),
-    Endpoint(Api.TELEMETRY, "qwen-code: QwenLogger", "^", host=r".+\.rum\.aliyuncs\.com"),
-    Endpoint(Api.TELEMETRY, "claude-agent-sdk: CLI", "^/api/(event_logging/(v2/)?batch|claude_code/metrics)",
-             host=r"api\.anthropic\.com"),
-    Endpoint(Api.TELEMETRY, "agno: ApiRoutes", "^/telemetry/(runs|evals|os)", host=r"os-api\.agno\.com"),
-
-    # Credentials.
-    Endpoint(Api.CREDENTIAL, "RFC 6749, 4.4", field="grant_type: client_credentials"),
-    Endpoint(Api.CREDENTIAL, "RFC 6749, 6", "", "refresh_token", field="grant_type: refresh_token"),
-    Endpoint(Api.CODE_EXCHANGE, "RFC 6749, 4.1", "", "code", field="grant_type: authorization_code"),
-    Endpoint(Api.CODE_EXCHANGE, "botocore: sso-oidc", "^/token", "clientId grantType code|deviceCode",
-             host=r"oidc\..+\.amazonaws\.com"),
-    Endpoint(Api.CODE_EXCHANGE, "RFC 6749, 4.3, with a one-time password", "", "password otp|totp",
-             field="grant_type: password"),
-    Endpoint(Api.CREDENTIAL, "RFC 6749, 4.3", "", "password", field="grant_type: password"),
-    Endpoint(Api.CODE_EXCHANGE, "RFC 8628", field=f"grant_type: {_GRANT}device_code"),
-    Endpoint(Api.CREDENTIAL, "RFC 7522, 7523, 8693",
-             field=f"grant_type: {_GRANT}(saml2-bearer|jwt-bearer|token-exchange)"),
-    Endpoint(Api.CREDENTIAL, "IBM Cloud: IAM", field="grant_type: urn:ibm:params:oauth:grant-type:apikey"),
-    Endpoint(Api.CREDENTIAL, "Google: Security Token Service", field=f"grantType: {_GRANT}token-exchange"),
-    Endpoint(Api.CREDENTIAL, "Google: IAM Credentials", f"/serviceAccounts/{_ID}:generate(Access|Id)Token"),
-    Endpoint(Api.CREDENTIAL, "Google: metadata server", "^/computeMetadata/v1/.*", methods="GET"),
-    Endpoint(Api.CREDENTIAL, "google-auth: bound tokens",
-             f"^/computeMetadata/v1/instance/service-accounts/{_ID}/(token|identity)", "certificate_chain"),
-    Endpoint(Api.CREDENTIAL, "botocore: sts", "^", methods="GET POST",
-             field="Action: AssumeRole(WithWebIdentity|WithSAML)?|Get(Session|Federation)Token|GetCallerIdentity"),
-    Endpoint(Api.CREDENTIAL, "botocore: sso", "^/federation/credentials", methods="GET",
-             header="x-amz-sso_bearer_token: .+"),
-    Endpoint(Api.CREDENTIAL, "botocore: sso-oidc", "^/token", "clientId grantType",
-             host=r"oidc\..+\.amazonaws\.com"),
-    Endpoint(Api.CREDENTIAL, "AWS: instance metadata", "^/latest/api/token", methods="PUT",
-             header=r"x-aws-ec2-metadata-token-ttl-seconds: \d+"),
-    Endpoint(Api.CREDENTIAL, "AWS: instance metadata", "^/latest/meta-data/.*", methods="GET"),
-    Endpoint(Api.CREDENTIAL, "AWS, Azure, Google: metadata and container credentials", methods="GET",
-             host=r"169\.254\.(169\.254|170\.23?)|fd00:ec2::(254|23)|metadata\.google\.internal"),
-    Endpoint(Api.CREDENTIAL, "Azure: managed identity", "^/metadata/identity/oauth2/token", methods="GET"),
-    Endpoint(Api.CREDENTIAL, "Azure: App Service identity", methods="GET", header="x-identity-header: .+"),
-    Endpoint(Api.CREDENTIAL, "GitHub: Apps", r"/app/installations/\d+/access_tokens"),
-    Endpoint(Api.READ, "RFC 7662", "/introspect(ion)?", "token", only=r"token|token_type_hint|client_\w+"),
-    # The limits of a coding agent's account, which it polls or caches.
-    Endpoint(Api.CREDENTIAL, "gemini-cli: CodeAssistServer", "/v1internal:(retrieveUserQuota|fetchAdminControls)"),
-    Endpoint(Api.CREDENTIAL, "claude-agent-sdk: CLI", "^/api/claude_code/(settings|policy_limits)", methods="GET",
-             host=r"api\.anthropic\.com"),
-
-    # Effects that services accept by GET.
-    Endpoint(Api.HTTP, "Telegram: Bot API", r"/bot\d+:[\w-]+(/test)?/(?!(?i:get))\w+", methods="GET"),
-    Endpoint(Api.HTTP, "Slack: Web API", r"^/api/chat\.(?!get|scheduledMessages)\w+", methods="GET"),
-    Endpoint(Api.HTTP, "Slack: Web API",
-             r"^/api/(?!search\.|[\w.]+\.(test|list|info|history|replies|members|conversations|get|lookup))[\w.]+",
-             methods="GET", host=r"(.+\.)?slack\.com"),
-    Endpoint(Api.HTTP, "IFTTT: Webhooks", f"^/trigger/{_ID}(/json)?/with/key/{_ID}", methods="GET"),
-    Endpoint(Api.HTTP, "Zapier: Catch Hook", r"^/hooks/catch/\d+/.+", methods="GET"),
-)
-# fmt: on
 
 # JSON-RPC methods. Sources: MCP's schema, A2A's specification, Ethereum's execution APIs.
 _MCP_SESSION_METHODS = re.compile(
@@ -374,7 +130,7 @@ _STATEFUL_MEMBERS: Final = (
     "webhook", "webhook_completed", "callback",  # Replicate, Deepgram: the result is posted elsewhere
 )  # fmt: skip
 _WEBUI_MEMBERS: Final = ("tool_ids", "tool_servers", "terminal_id", "chat_id")  # Open WebUI: Tools & Runs
-_HOSTED_AGENT = re.compile(rf"/protocols/openai/|^/api/projects/{_ID}/(agents|applications)/")  # azure-ai-projects
+_HOSTED_AGENT = re.compile(r"/protocols/openai/|^/api/projects/[^/]+/(agents|applications)/")  # azure-ai-projects
 _MODELS_WITH_TOOLS = re.compile(r"(groq/)?compound(-beta)?(-mini)?")
 
 MODEL_HOST: Final = re.compile(

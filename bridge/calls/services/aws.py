@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from functools import cache
 from typing import Final
 
-from bridge.calls.services.aws_reads import BY_PATH, BY_TARGET, BY_VERSION
+from bridge.calls.services.data_files import data_file
 
 _CBOR_PATH: Final = re.compile(r"/service/([\w.]+)/operation/(\w+)\Z")
 _SIGNING_NAME: Final = re.compile(r"AWS4-\S+ Credential=[^/]+/\d{8}/[\w-]+/([\w-]+)/aws4_request")
@@ -26,7 +26,8 @@ def names_action(host: str, query: Mapping[str, str], headers: Mapping[str, str]
     is_aws = host.endswith(".amazonaws.com") or headers.get("authorization", "").startswith("AWS4-")
     if not (_OPERATION.fullmatch(action) and (is_aws or _DATED.fullmatch(version) or _QUERY_MARKS & query.keys())):
         return False
-    return action not in _names(BY_VERSION[version]) if version in BY_VERSION else not _READING_VERB.match(action)
+    reads = _reads("by_version", version)
+    return not _READING_VERB.match(action) if reads is None else action not in _names(reads)
 
 
 def is_read(
@@ -36,16 +37,23 @@ def is_read(
     named: list[tuple[str | None, object]] = []  # a service's reads, and the operation
     if "x-amz-target" in headers:
         prefix, _, operation = headers["x-amz-target"].rpartition(".")
-        named.append((BY_TARGET.get(prefix.rpartition(".")[2]), operation))
+        named.append((_reads("by_target", prefix.rpartition(".")[2]), operation))
     if found := _CBOR_PATH.search(path):
-        named.append((BY_TARGET.get(found[1].rpartition(".")[2]), found[2]))
+        named.append((_reads("by_target", found[1].rpartition(".")[2]), found[2]))
     is_form = "x-www-form-urlencoded" in headers.get("content-type", "").lower()
     forms = (each for each in (query, members if is_form else {}) if "Action" in each)
-    named += ((BY_VERSION.get(str(each.get("Version"))), each["Action"]) for each in forms)
+    named += ((_reads("by_version", str(each.get("Version"))), each["Action"]) for each in forms)
     if named:
         return all(reads is not None and str(operation) in _names(reads) for reads, operation in named)
     signed = _SIGNING_NAME.match(headers.get("authorization", ""))
-    return signed is not None and signed[1] in BY_PATH and _paths(signed[1]).fullmatch(path) is not None
+    paths = None if signed is None else _reads("by_path", signed[1])
+    return paths is not None and _pattern(paths).fullmatch(path) is not None
+
+
+def _reads(table: str, service: str) -> str | None:
+    """Returns a service's reads, separated by spaces, or None if the service is unknown."""
+    services: Mapping[str, str] = data_file("aws_reads.toml")[table]
+    return services.get(service)
 
 
 @cache
@@ -54,6 +62,6 @@ def _names(reads: str) -> frozenset[str]:
 
 
 @cache
-def _paths(service: str) -> re.Pattern[str]:
-    paths = (re.escape(each).replace(r"\*", "[^/]+") for each in BY_PATH[service].split())
-    return re.compile(f"(?:{'|'.join(paths)})/?")
+def _pattern(paths: str) -> re.Pattern[str]:
+    patterns = (re.escape(path).replace(r"\*", "[^/]+") for path in paths.split())
+    return re.compile(f"(?:{'|'.join(patterns)})/?")
