@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 
+from bridge import sse
 from bridge.calls.identity.attribution import RUN_HEADER, token_in
 from bridge.steps.model import Ending, Outcome
 from sidecar.records import Json
@@ -204,3 +205,13 @@ async def forward(request: Request, send: Send, reply: Reply) -> None:
 
     if not await finishes_before(relay(), request.hung_up.wait()):
         raise ConnectionResetError("the agent has closed the connection")
+
+
+async def frames_of(body: AsyncIterator[bytes]) -> AsyncIterator[sse.Frame]:
+    """Yields the frames of an event stream, and at its end the rest, which may be empty."""
+    splitter = sse.Splitter()
+    async for chunk in body:
+        for frame in splitter.feed(chunk):
+            yield frame
+    for frame in splitter.finish() or [sse.Frame([])]:
+        yield frame

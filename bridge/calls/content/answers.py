@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Final, TypeGuard
 
+from bridge import sse
 from bridge.calls.content.streams import BROKEN, DONE, ArrayItems, AwsFrames, Lines, decoded
 from bridge.calls.content.usage import METRICS, Usage, UsageReader
 from bridge.calls.services.apis import MODELS, Api
@@ -205,7 +206,6 @@ def note_questions(questions: set[str], events: Iterable[Json]) -> None:
 
 
 _MCP_METHODS = re.compile(r"(tools|tasks|resources|prompts)/.+")
-_EVENT_END = re.compile(rb"((?>\r\n|\r|\n){2,})")
 
 
 def request_ids(body: object) -> list[object]:
@@ -254,15 +254,12 @@ def with_ids(
         return answer
     if not is_stream:
         return _renumbered(answer, old_ids, new_ids)
-    return b"".join(_renumbered_event(each, old_ids, new_ids) for each in _EVENT_END.split(answer))
+    return b"".join(_renumbered_frame(frame, old_ids, new_ids).raw for frame in sse.split(answer))
 
 
-def _renumbered_event(event: bytes, old_ids: Sequence[object], new_ids: Sequence[object]) -> bytes:
-    lines = event.removeprefix(b"\xef\xbb\xbf").splitlines()
-    data = b"\n".join(each.removeprefix(b"data:") for each in lines if each.startswith(b"data:"))
-    if (changed := _renumbered(data, old_ids, new_ids)) == data:
-        return event
-    return b"\n".join([*(each for each in lines if not each.startswith(b"data:")), b"data: " + changed])
+def _renumbered_frame(frame: sse.Frame, old_ids: Sequence[object], new_ids: Sequence[object]) -> sse.Frame:
+    changed = _renumbered(data := frame.data, old_ids, new_ids)
+    return frame if changed == data else frame.with_data(changed)
 
 
 def _renumbered(text: bytes, old_ids: Sequence[object], new_ids: Sequence[object]) -> bytes:

@@ -6,12 +6,14 @@ import json
 import re
 import struct
 from base64 import b64decode
+from codecs import BOM_UTF8
 from collections.abc import Iterator
 from typing import Final
 from zlib import crc32
 
 from bridge.errors import MalformedJson
 from bridge.jsontext import Json, object_at, parse
+from bridge.sse import LineSplitter, field
 
 DONE: Final[Json] = {"done": True}
 """Stands for OpenAI's ``data: [DONE]``, which is not JSON. Ollama's last line has the same member."""
@@ -44,36 +46,29 @@ class Lines:
 
     def __init__(self, last_event_id: str = "") -> None:
         self.last_event_id = self._id = last_event_id
-        self._unfinished = bytearray()
+        self._lines = LineSplitter()
         self._data: list[bytes] = []
-        self._after_cr = False
 
     def feed(self, chunk: bytes) -> Iterator[Json]:
         """Yields the events that a chunk completes."""
-        rest = chunk.removeprefix(b"\n") if self._after_cr else chunk
-        self._after_cr = chunk.endswith(b"\r") if chunk else self._after_cr
-        for piece in rest.splitlines(keepends=True):
-            self._unfinished += piece
-            if piece.endswith((b"\n", b"\r")):
-                yield self._end_line()
+        yield from map(self._end_line, self._lines.feed(chunk))
 
     def finish(self) -> Iterator[Json]:
         """Yields the last event if the stream ended without a blank line."""
-        if self._unfinished:
-            yield self._end_line()
+        if self._lines.unfinished:
+            yield self._end_line(bytes(self._lines.unfinished))
         yield self._end_event()
 
-    def _end_line(self) -> Json:
-        line = bytes(self._unfinished).removeprefix(b"\xef\xbb\xbf").rstrip(b"\r\n")
-        self._unfinished.clear()
+    def _end_line(self, line: bytes) -> Json:
+        line = line.removeprefix(BOM_UTF8).rstrip(b"\r\n")
         if not line:
             self.last_event_id = self._id
             return self._end_event()
         if line.startswith(b"{"):
             return _event(line)
-        name, _, value = line.partition(b":")
+        name, value = field(line)
         if name == b"id":
-            self._id = value.removeprefix(b" ").decode(errors="replace")
+            self._id = value.decode(errors="replace")
         elif name == b"event" and value.strip() == b"error":
             return BROKEN
         elif name == b"data":

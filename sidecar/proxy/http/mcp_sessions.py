@@ -36,6 +36,7 @@ from sidecar.proxy.messages import (
     Send,
     UpstreamFailed,
     forward,
+    frames_of,
     single_chunk,
     with_header,
 )
@@ -54,8 +55,6 @@ CLOSING_S = 5.0
 """A client that is closed this soon after its only task's end was that task's own."""
 LISTEN_S = 1.0
 """How long a call waits for the stream of the session that it continues."""
-
-_EVENT_ENDS = (b"\n\n", b"\r\n\r\n", b"\r\r")
 
 
 @dataclass(eq=False)
@@ -255,15 +254,15 @@ def _is_plain_stream(response: Response) -> bool:
 
 async def _events(head: asyncio.Future[Response]) -> AsyncIterator[bytes]:
     """Yields an answer as whole server-sent events."""
-    response, begun = await head, b""
-    async for chunk in response.body:
-        begun += chunk
-        if _is_plain_stream(response) and begun.endswith(_EVENT_ENDS):
-            yield begun
-            begun = b""
+    response = await head
+    if _is_plain_stream(response):
+        async for frame in frames_of(response.body):
+            yield frame.raw
+        return
+    body = b"".join([chunk async for chunk in response.body])
     if response.status != HTTPStatus.OK or response.header("content-encoding"):
         raise UpstreamFailed("the MCP server has asked a question, and then given no usable answer", sent=True)
-    yield begun if _is_plain_stream(response) else b"data: " + b" ".join(begun.splitlines()) + b"\n\n"
+    yield b"data: " + b" ".join(body.splitlines()) + b"\n\n"
 
 
 async def _merged(

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from bridge.calls.content.streams import decoded as parsed
@@ -26,7 +26,16 @@ from bridge.calls.services.children import (
     asks_for_resend,
     hides_child,
 )
-from sidecar.proxy.messages import EVENT_STREAM, Chunks, Request, Response, Send, UpstreamFailed, with_header
+from sidecar.proxy.messages import (
+    EVENT_STREAM,
+    Chunks,
+    Request,
+    Response,
+    Send,
+    UpstreamFailed,
+    frames_of,
+    with_header,
+)
 from sidecar.runtime.agent_state.runs import Run
 from sidecar.util.background import backoff
 from sidecar.util.caches import BoundedDict
@@ -46,9 +55,6 @@ ERROR_BYTES_MAX = 1 << 16
 TASK_BYTES_MAX = 64 << 20
 UNAVAILABLE = (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
 """The statuses of a load balancer without its backend, and of a sidecar that does not know its agent yet."""
-
-_EVENT = re.compile(rb".*?(?:\r?\n){2}", re.DOTALL)
-_EVENT_ID = re.compile(rb"^id: (\d+)$", re.MULTILINE)
 
 
 class ChildSidecars:
@@ -223,8 +229,7 @@ class SidecarRequest:
         if response.status in UNAVAILABLE and not is_a2a:
             raise UpstreamFailed(f"the child's address has answered with status {response.status}", sent=True)
         may_resend, delivered = response.status != HTTPStatus.TOO_MANY_REQUESTS, self._last_id
-        async for piece in events_of(response.body) if is_stream else value_of(response.body):
-            text = piece.partition(b"data:")[2] if is_stream else piece
+        async for piece, text, number in pieces_of(response.body, is_stream=is_stream):
             is_error = len(text) < ERROR_BYTES_MAX and b'"retryable"' in text
             if is_error and may_resend and asks_for_resend(parsed(text)):
                 raise UpstreamFailed("the child's sidecar cannot serve the request for now", sent=True)
@@ -233,7 +238,6 @@ class SidecarRequest:
             if self._head.done() and not self._fits_head(response.status, is_stream=is_stream):
                 self._is_last_try = True
                 raise UpstreamFailed(f"the child's sidecar has answered with status {response.status}", sent=True)
-            number = int(found[1]) if is_stream and (found := _EVENT_ID.search(piece)) else None
             if piece and (number is None or number > delivered):
                 self._last_id = self._last_id if number is None else number
                 self._deadline, self._pauses = float("inf"), backoff(POLL_FIRST_S, POLL_MAX_S)
@@ -245,18 +249,28 @@ class SidecarRequest:
         return (status, is_stream) == (head.status, EVENT_STREAM in head.header("content-type"))
 
 
-async def events_of(body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """Yields a stream's whole events. Half an event before a break is dropped."""
-    held = bytearray()
-    async for chunk in body:
-        searched = max(0, len(held) - 3)
-        held += chunk
-        if held.find(b"\n\n", searched) >= 0 or held.find(b"\n\r\n", searched) >= 0:
-            end = max(held.rfind(b"\n\n") + 2, held.rfind(b"\n\r\n") + 3)
-            for event in _EVENT.findall(bytes(held[:end])):
-                yield event
-            del held[:end]
-    yield bytes(held)
+class Piece(NamedTuple):
+    """A frame of an event stream, or a part of another answer.
+
+    Attributes:
+        raw: its bytes.
+        text: the JSON text in them, if any.
+        number: the event's id, if that is a number.
+    """
+
+    raw: bytes
+    text: bytes
+    number: int | None = None
+
+
+async def pieces_of(body: AsyncIterator[bytes], *, is_stream: bool) -> AsyncIterator[Piece]:
+    """Yields a stream's whole frames, or else as ``value_of``. Half an event before a break is dropped."""
+    if is_stream:
+        async for frame in frames_of(body):
+            yield Piece(frame.raw, frame.data, int(frame.id) if frame.id.isdigit() else None)
+    else:
+        async for text in value_of(body):
+            yield Piece(text, text)
 
 
 async def value_of(body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:

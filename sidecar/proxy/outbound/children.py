@@ -50,7 +50,7 @@ from sidecar.proxy.outbound.child_sidecars import (
     TASK_BYTES_MAX,
     ChildSidecars,
     SidecarRequest,
-    events_of,
+    pieces_of,
     value_of,
 )
 from sidecar.recording.journal import CallJournal, CallRefused
@@ -295,16 +295,15 @@ async def _subscribe(
     """Subscribes to a child. A2A refuses that once it has ended, so then the events are made from its Task."""
     async with send(with_header(request, "accept-encoding", "identity")) as response:
         is_stream = EVENT_STREAM in response.header("content-type")
-        pieces = events_of(response.body) if is_stream else value_of(response.body)
+        pieces = pieces_of(response.body, is_stream=is_stream)
         first = await anext(pieces)
 
         async def whole() -> AsyncIterator[bytes]:
-            yield first
-            async for each in pieces:
-                yield each
+            yield first.raw
+            async for piece in pieces:
+                yield piece.raw
 
-        data = first.partition(b"data:")[2]
-        is_refused = not is_stream or (data and not Progress.of(parsed(data)).task)
+        is_refused = not is_stream or (first.text and not Progress.of(parsed(first.text)).task)
         if is_refused and (address := await journal.child_address(child["number"])):
             message = ChildMessage(**address["message"])._replace(streams=True)
             task = await _read_task(send, replace(request, url=address["url"]), message, child["task"])
@@ -438,7 +437,7 @@ def with_aliases(reply: Reply, aliases: dict[str, str]) -> Reply:
         by_name = dict(response.headers)
         headers = without(response.headers, "content-length", "content-encoding")
         body = single_chunk(await _read_body(response)) if "content-encoding" in by_name else response.body
-        pieces = events_of(body) if EVENT_STREAM in by_name.get("content-type", "") else value_of(body)
-        await reply(Response(response.status, headers, (translated(each) async for each in pieces)))
+        pieces = pieces_of(body, is_stream=EVENT_STREAM in by_name.get("content-type", ""))
+        await reply(Response(response.status, headers, (translated(piece.raw) async for piece in pieces)))
 
     return translated_reply if pairs else reply

@@ -7,15 +7,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sidecar.agent.sse import BodyParser, SseParser
+from bridge.sse import Splitter
+from sidecar.agent.sse import BodyParser
 from sidecar.resources.limits import SizeLimits
 
 LIMIT = 2**20
 ENDS = [b"\n", b"\r\n", b"\r"]
 
 
+def parser_for(limit: int) -> BodyParser:
+    return BodyParser(SizeLimits(limit, limit))
+
+
 def parse(*chunks: bytes, limit: int = LIMIT) -> list[bytes]:
-    parser = SseParser(limit)
+    parser = parser_for(limit)
     return [event for chunk in chunks for event in parser.feed(chunk)]
 
 
@@ -81,21 +86,21 @@ def test_single_lines_of_any_size_below_the_limit_are_parsed(size: int) -> None:
 
 
 def test_an_endless_line_is_bounded_and_events_before_it_are_returned() -> None:
-    parser = SseParser(10_000)
+    parser = parser_for(10_000)
     assert parser.feed(b"data: 1\n\ndata: ") == [b"1"]
     fed = 0
     while not parser.excess:
         assert parser.feed(b"x" * 1000) == []
         fed += 1000
     assert fed == 10_000
-    assert not parser._pending
+    assert not parser.buffered
 
 
 def test_an_endless_event_of_short_lines_is_bounded() -> None:
-    parser = SseParser(1000)
+    parser = parser_for(1000)
     while not parser.excess:
         assert parser.feed(b"data: x\n" * 10) == []
-    assert not parser._data
+    assert not parser.buffered
 
 
 def test_one_chunk_may_hold_more_than_the_limit_in_events_that_are_below_it() -> None:
@@ -103,13 +108,13 @@ def test_one_chunk_may_hold_more_than_the_limit_in_events_that_are_below_it() ->
 
 
 def test_too_large_inside_a_chunk_keeps_the_events_before() -> None:
-    parser = SseParser(20)
+    parser = parser_for(20)
     assert parser.feed(b"data: 1\n\ndata: " + b"x" * 30 + b"\n\ndata: 2\n\n") == [b"1"]
     assert parser.excess
 
 
 def test_endless_comments_are_dropped_as_they_come() -> None:
-    parser = SseParser(1000)
+    parser = parser_for(1000)
     for _ in range(1000):
         assert parser.feed(b": keep-alive\n") == []
     assert not parser.excess
@@ -128,7 +133,7 @@ def test_endless_comments_are_dropped_as_they_come() -> None:
     ],
 )
 def test_an_event_truncated_by_the_end_of_the_stream(cut_off: bytes, left: bytes) -> None:
-    parser = SseParser(LIMIT)
+    parser = parser_for(LIMIT)
     parser.feed(cut_off)
     assert parser.finish() == left
 
@@ -136,7 +141,7 @@ def test_an_event_truncated_by_the_end_of_the_stream(cut_off: bytes, left: bytes
 def test_a_long_line_in_small_chunks_costs_linear_time() -> None:
     def cpu(size: int) -> float:
         chunk = b"x" * 100
-        parser = SseParser(16 * 2**20)
+        parser = parser_for(16 * 2**20)
         begun = time.process_time()
         parser.feed(b"data: ")
         for _ in range(size // 100):
@@ -152,3 +157,10 @@ def test_a_json_sequence_is_split_into_its_texts() -> None:
     parser = BodyParser(SizeLimits(LIMIT, LIMIT))
     frames = [frame for byte in b'\x1e{"n":1}\n\x1e{"n":2}\n' for frame in parser.feed(bytes([byte]))]
     assert frames == [b'{"n":1}', b'{"n":2}']
+
+
+@given(st.lists(st.sampled_from([*ENDS, b"data: 1", b"id: 2", b":", b"\xef\xbb\xbf"])), st.integers(1, 20))
+def test_the_frames_hold_every_byte_once(parts: list[bytes], size: int) -> None:
+    whole, splitter = b"".join(parts), Splitter()
+    frames = [frame for at in range(0, len(whole), size) for frame in splitter.feed(whole[at : at + size])]
+    assert b"".join(frame.raw for frame in frames + splitter.finish()) == whole

@@ -1,0 +1,149 @@
+"""Splits server-sent events into frames. Chunks may end anywhere, even inside a CRLF, and the time is linear.
+
+It follows the WHATWG rules: LF, CR and CRLF, comments, a byte order mark, and data on several lines. Every byte of
+a stream is in exactly one frame, so a relay that sends each frame's ``raw`` changes nothing.
+"""
+
+from __future__ import annotations
+
+from codecs import BOM_UTF8
+from collections.abc import Iterator
+from typing import Final
+
+_BLANK_LINES: Final = (b"\n", b"\r\n", b"\r")
+
+
+def field(line: bytes) -> tuple[bytes, bytes]:
+    """Returns the name and the value of a line. The name of a comment is empty."""
+    name, _, value = line.rstrip(b"\r\n").partition(b":")
+    return name, value.removeprefix(b" ")
+
+
+class Frame:
+    """An event with its closing blank line, or bytes between events, such as a comment.
+
+    Attributes:
+        lines: its lines with their ends.
+    """
+
+    __slots__ = ("lines",)
+
+    def __init__(self, lines: list[bytes]) -> None:
+        self.lines = lines
+
+    @property
+    def raw(self) -> bytes:
+        """The frame as it was sent."""
+        return b"".join(self.lines)
+
+    @property
+    def data(self) -> bytes:
+        """The event's data, with its lines joined by LF. It is empty if the frame has none."""
+        values = []
+        for line in self.lines:
+            if line.startswith(b"data"):
+                name, value = field(line)
+                if name == b"data":
+                    values.append(value)
+        return b"\n".join(values)
+
+    @property
+    def id(self) -> bytes:
+        """The event's id, or b""."""
+        return dict(field(line) for line in self.lines if line.startswith(b"id")).get(b"id", b"")
+
+    def with_data(self, data: bytes) -> Frame:
+        """Returns the same event with other data, which has no line end."""
+        others = [line for line in self.lines if field(line)[0] != b"data"]
+        end = [others.pop()] if others and others[-1] in _BLANK_LINES else []
+        return Frame([*others, b"data: %b\n" % data if end else b"data: " + data, *end])
+
+
+class LineSplitter:
+    """Splits chunks into lines. A line that ends in CR is complete, because no LF may ever follow.
+
+    Attributes:
+        unfinished: the line whose end has not come.
+    """
+
+    def __init__(self) -> None:
+        self.unfinished = bytearray()
+        self._after_cr = False
+
+    def completes_crlf(self, chunk: bytes) -> bool:
+        """Returns whether the next chunk begins with the LF of a line that ``feed`` has already returned."""
+        return self._after_cr and chunk.startswith(b"\n")
+
+    def feed(self, chunk: bytes) -> list[bytes]:
+        """Returns the lines that a chunk completes, with their ends."""
+        rest = chunk[1:] if self.completes_crlf(chunk) else chunk
+        self._after_cr = chunk.endswith(b"\r") if chunk else self._after_cr
+        lines = rest.splitlines(keepends=True)  # for bytes, only LF, CR and CRLF, as the standard requires
+        begun = lines.pop() if lines and not rest.endswith((b"\n", b"\r")) else b""
+        if lines and self.unfinished:
+            lines[0], self.unfinished = b"".join((self.unfinished, lines[0])), bytearray()
+        self.unfinished += begun
+        return lines
+
+
+class Splitter:
+    """Splits the chunks of one stream into frames. It holds only the unfinished event."""
+
+    def __init__(self) -> None:
+        self._splitter = LineSplitter()
+        self._lines: list[bytes] = []
+        self._lines_bytes = 0
+        self._at_start = True
+
+    @property
+    def buffered(self) -> int:
+        """The size of the unfinished event."""
+        return self._lines_bytes + len(self._splitter.unfinished)
+
+    def unfinished(self) -> Iterator[bytes | bytearray]:
+        """Yields the lines of the unfinished event."""
+        yield from self._lines
+        yield self._splitter.unfinished
+
+    def feed(self, chunk: bytes) -> list[Frame]:
+        """Returns the frames that a chunk completes."""
+        frames, lines = [], self._lines
+        if self._splitter.completes_crlf(chunk):
+            if lines:
+                lines[-1] += b"\n"
+                self._lines_bytes += 1
+            else:  # a client may wait for this byte before it takes the event
+                frames.append(Frame([b"\n"]))
+        new = self._splitter.feed(chunk)
+        if self._at_start and new:
+            self._at_start = False
+            if new[0].startswith(BOM_UTF8):
+                frames.append(Frame([BOM_UTF8]))
+                new[0] = new[0].removeprefix(BOM_UTF8)
+        for line in new:
+            lines.append(line)
+            if line in _BLANK_LINES or (len(lines) == 1 and line.startswith(b":")):
+                frames.append(Frame(lines))
+                lines, self._lines_bytes = [], 0
+            else:
+                self._lines_bytes += len(line)
+        self._lines = lines
+        return frames
+
+    def finish(self) -> list[Frame]:
+        """Returns the rest of a stream that has ended, such as an event without its closing blank line.
+
+        The standard says to drop that event, but some servers omit the last blank line.
+        """
+        last, frames = bytes(self._splitter.unfinished), []
+        if self._at_start and last.startswith(BOM_UTF8):
+            last, frames = last.removeprefix(BOM_UTF8), [Frame([BOM_UTF8])]
+        if lines := [*self._lines, last] if last else self._lines:
+            frames.append(Frame(lines))
+        return frames
+
+
+def split(stream: bytes) -> list[Frame]:
+    """Returns the frames of a whole stream."""
+    splitter = Splitter()
+    return splitter.feed(stream) + splitter.finish()
