@@ -1,8 +1,8 @@
 """Stands between an agent and an MCP server over stdio: ``python -I -S relay.py COMMAND...``.
 
 The hook starts it in the server's place. It passes both sides' lines through the sidecar, which records the tool
-calls (``sidecar/proxy/kinds/stdio.py`` has the frames). Without a sidecar it passes them directly, except tool
-calls. If the agent dies, it keeps the server until the sidecar says that no task needs it.
+calls (``sidecar/proxy/kinds/stdio.py``). Without a sidecar it passes them directly, except tool calls.
+If the agent dies, it keeps the server until the sidecar says that no task needs it.
 
 It uses only the standard library, so that it starts quickly.
 """
@@ -22,6 +22,7 @@ import time
 from binascii import b2a_base64
 from collections.abc import Callable
 from contextlib import suppress
+from enum import Enum
 from hashlib import sha256
 from typing import Any
 
@@ -40,6 +41,22 @@ GRACE_S = 1.5
 """Below the 2 s after which clients escalate, since they may kill only this process."""
 LISTINGS_MAX = 32
 INTERNAL_ERROR = -32603
+
+
+class Frame(bytes, Enum):
+    """The kind of a frame between a relay and the sidecar. A frame is one line that begins with this byte."""
+
+    CLIENT = b"c"  # a line from or for the client; one from it begins with its run and its fresh values
+    SERVER = b"s"  # a line from or for the server
+    # From the relay:
+    GREETING = b"i"  # its state as it connects
+    NAME = b"n"  # the name that the server reports
+    CLOSED_BY_AGENT = b"z"
+    AGENT_GONE = b"g"
+    SERVER_ENDED = b"q"
+    # For the relay:
+    TASKS = b"t"  # the tasks that have used the server
+    END_SERVER = b"x"
 
 
 class Relay:
@@ -72,7 +89,7 @@ class Relay:
                 self._from_client(line)
         with self._sending:
             self._alone_since = time.monotonic()
-            if not self._send(b"z" if self._closed_by_agent else b"g") and not self._is_needed():
+            if not self._report_client_end() and not self._is_needed():
                 self._to_server.put(None)
         threading.Event().wait()
 
@@ -110,7 +127,7 @@ class Relay:
             is_request = method is not None and "id" in message
             if self._sidecar is not None:
                 self._unanswered.update([json.dumps(message["id"])] if is_request else [])
-                self._send(b"c", " ".join([*tag, ""]).encode() + line)
+                self._send(Frame.CLIENT, " ".join([*tag, ""]).encode() + line)
             elif method == "tools/call" and is_request and not self._reachable.is_set():
                 self._refuse(message["id"], "the sidecar cannot be reached, so the call was not sent")
             else:
@@ -133,11 +150,11 @@ class Relay:
         for line in self._server.stdout:
             if not self._named and (name := _server_name(line)):
                 self._about["name"], self._named = name, True
-                self._send(b"n", _line(name))
-            if not self._send(b"s", line):
+                self._send(Frame.NAME, _line(name))
+            if not self._send(Frame.SERVER, line):
                 self._to_client(line)
         self._server_ended = True
-        if self._send(b"q"):  # its last answers are still on their way
+        if self._send(Frame.SERVER_ENDED):  # its last answers are still on their way
             self._finished.wait(LAST_ANSWERS_S)
         self._end_server(signal.SIGTERM, signal.SIGKILL)
         status = self._server.wait()
@@ -169,13 +186,16 @@ class Relay:
 
     # --- the sidecar ------------------------------------------------------------------------------------------
 
-    def _send(self, kind: bytes, line: bytes = b"") -> bool:
+    def _send(self, kind: Frame, line: bytes = b"") -> bool:
         """Sends a frame, and returns whether there is a connection."""
         with self._sending:
             if self._sidecar is not None:
                 with suppress(OSError):  # the reading thread notices it too
                     self._sidecar.sendall(kind + line.removesuffix(b"\n") + b"\n")
             return self._sidecar is not None
+
+    def _report_client_end(self) -> bool:
+        return self._send(Frame.CLOSED_BY_AGENT if self._closed_by_agent else Frame.AGENT_GONE)
 
     def _keep_connected(self) -> None:
         while not self._server_ended:
@@ -218,23 +238,23 @@ class Relay:
                 pass
             with self._sending:
                 self._sidecar = sidecar
-                self._send(b"i", _line(self._about))
+                self._send(Frame.GREETING, _line(self._about))
                 if self._alone_since is not None:
-                    self._send(b"z" if self._closed_by_agent else b"g")
+                    self._report_client_end()
             self._reachable.set()
             while (frame := frames.readline()).endswith(b"\n"):
                 self._from_sidecar(frame[:1], frame[1:])
 
     def _from_sidecar(self, kind: bytes, line: bytes) -> None:
-        if kind == b"s":
+        if kind == Frame.SERVER:
             self._to_server.put(line)
-        elif kind == b"c":
+        elif kind == Frame.CLIENT:
             if "method" not in (message := _parsed(line)):
                 self._unanswered.discard(json.dumps(message.get("id")))
             self._to_client(line)
-        elif kind == b"t":
+        elif kind == Frame.TASKS:
             self._about["tasks"] = json.loads(line)
-        elif kind == b"x":
+        elif kind == Frame.END_SERVER:
             self._to_server.put(None)
 
 

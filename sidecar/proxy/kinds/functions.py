@@ -1,13 +1,6 @@
 """``@recorded`` functions: the performer of their calls.
 
-The hook connects with ``GET /.dhp/function`` for each call. A frame is a line: a letter, and a JSON value.
-
-| The agent | The sidecar |
-|---|---|
-| ``c``: the call | ``g``: run it under this token; ``a``: its recorded outcome; ``e``: a refusal |
-| after ``g``, ``r``: its outcome; ``o``: why that cannot be stored; ``i``: it was interrupted | ``d``: committed |
-| after ``a``, ``k``: received; ``u``: it cannot be rebuilt | after ``u``, as after ``c`` |
-| ``n``: the caller gave up before the function began | |
+The hook connects with ``GET /.dhp/function`` for each call. A frame is a line: its kind, and a JSON value.
 
 A replay does not run the function, so the calls that it makes itself are not recorded: their recordings would stay
 unused, and could answer a later call. They are known by the token, which counts only while the function runs.
@@ -20,6 +13,7 @@ import json
 import secrets
 from contextlib import suppress
 from dataclasses import replace
+from enum import Enum
 from http import HTTPStatus
 
 from bridge.steps.kinds import function
@@ -41,6 +35,35 @@ OUTCOME = "application/vnd.dhp.outcome+json"
 _NO_OUTCOME = {"code": "not_recorded", "message": "the call has failed, and its outcome is not recorded"}
 
 
+class FromAgent(bytes, Enum):
+    """The kind of a frame from the hook."""
+
+    CALL = b"c"
+    GAVE_UP = b"n"  # before the function began
+    # After ``GO``:
+    OUTCOME = b"r"
+    UNSTORABLE = b"o"  # why the outcome cannot be stored
+    INTERRUPTED = b"i"
+    HANDING_OVER = b"h"  # see ``mail``
+    # After ``RECORDED``:
+    RECEIVED = b"k"
+    UNUSABLE = b"u"  # the outcome cannot be rebuilt; the sidecar answers as after ``CALL``
+
+
+class ToAgent(bytes, Enum):
+    """The kind of a frame for the hook."""
+
+    COMMITTED = b"d"
+    # After ``CALL``:
+    GO = b"g"  # run it under this token
+    RECORDED = b"a"  # its recorded outcome
+    REFUSAL = b"e"
+    # Only for ``redis``:
+    UNRECORDED = b"p"  # send the commands unrecorded
+    TOKENS = b"m"  # the channel gets a model's tokens; the hook sends this message and the run's further ones
+    EXECUTE = b"x"  # send these commands of the sidecar's on the same connection, and report their ``OUTCOME``
+
+
 class FunctionCall(LocalPerformer):
     """One call of a function, on its own connection. ``parent`` is as in ``Call``."""
 
@@ -54,7 +77,7 @@ class FunctionCall(LocalPerformer):
         """Answers the call. It returns when the outcome is committed, however long the function takes."""
         reading = spawn(self._read())
         try:
-            if (frame := await self._frames.get())[:1] == b"c":
+            if (frame := await self._frames.get())[:1] == FromAgent.CALL:
                 await memory.reserve(memory.json_cost(frame, memory.ANSWER_COPIES))
                 with suppress(UpstreamFailed, ConnectionError):
                     await self._answer(json.loads(frame[1:]))
@@ -72,7 +95,7 @@ class FunctionCall(LocalPerformer):
         if not self._has_run:
             self._hung_up.set()
 
-    def _write(self, kind: bytes, value: bytes = b"null") -> None:
+    def _write(self, kind: ToAgent, value: bytes = b"null") -> None:
         if not self._writer.is_closing():
             self._writer.write(kind + value + b"\n")
 
@@ -89,32 +112,32 @@ class FunctionCall(LocalPerformer):
         running = self._recorder.attribution.functions
         running[token] = running.get(self._token, self._token)
         try:
-            self._write(b"g", json.dumps(token).encode())
+            self._write(ToAgent.GO, json.dumps(token).encode())
             frame = await self._frames.get()
         finally:
             del running[token]
         kind, body = frame[:1], frame[1:]
-        if kind == b"i":
+        if kind == FromAgent.INTERRUPTED:
             raise ConnectionResetError("the function was interrupted")
-        if kind not in (b"r", b"o"):
-            raise UpstreamFailed("the function's process gave no outcome", sent=kind != b"n")
-        return Answer(body, OUTCOME, omitted=json.loads(body) if kind == b"o" else "")
+        if kind not in (FromAgent.OUTCOME, FromAgent.UNSTORABLE):
+            raise UpstreamFailed("the function's process gave no outcome", sent=kind != FromAgent.GAVE_UP)
+        return Answer(body, OUTCOME, omitted=json.loads(body) if kind == FromAgent.UNSTORABLE else "")
 
     async def confirm(self) -> None:
         """See ``LocalPerformer.confirm``."""
-        self._write(b"d")
+        self._write(ToAgent.COMMITTED)
 
     async def replay_answer(self, answer: Answer) -> None:
         """See ``LocalPerformer.replay_answer``."""
         is_own = answer.content_type == OUTCOME
         if not is_own and answer.status != HTTPStatus.OK:
-            self._write(b"e", json.dumps(_NO_OUTCOME).encode())
+            self._write(ToAgent.REFUSAL, json.dumps(_NO_OUTCOME).encode())
             return
-        self._write(b"a", answer.content if is_own else b'{"given":%b}' % answer.content)
+        self._write(ToAgent.RECORDED, answer.content if is_own else b'{"given":%b}' % answer.content)
         kind = (await self._frames.get())[:1]
-        if kind == b"u":
+        if kind == FromAgent.UNUSABLE:
             raise AnswerUnusable
-        if kind != b"k":
+        if kind != FromAgent.RECEIVED:
             raise ConnectionResetError("the function's caller is gone")
 
     async def refuse(self, refusal: CallRefused) -> None:
@@ -122,4 +145,4 @@ class FunctionCall(LocalPerformer):
         if self._has_run:
             await self.confirm()
         else:
-            self._write(b"e", json.dumps(refusal.error).encode())
+            self._write(ToAgent.REFUSAL, json.dumps(refusal.error).encode())

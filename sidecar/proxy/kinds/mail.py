@@ -3,8 +3,8 @@
 The hook connects with ``GET /.dhp/mail``. The frames are those of ``functions``, with these additions:
 
 - The call names its ``server``.
-- After ``g``, the agent sends ``h`` and awaits ``d`` before it hands the message over. So an agent that fails or
-  dies without ``h`` has sent nothing.
+- After ``GO``, the agent sends ``HANDING_OVER`` and awaits ``COMMITTED`` before it hands the message over. So an
+  agent that fails or dies without that frame has sent nothing.
 - An outcome has ``refused`` if the server has rejected the message after that.
 """
 
@@ -15,7 +15,7 @@ import json
 from bridge.calls.identity.keys import CallRules
 from bridge.steps.kinds import mail
 from sidecar.proxy.envelope import Streams
-from sidecar.proxy.kinds.functions import OUTCOME, FunctionCall
+from sidecar.proxy.kinds.functions import OUTCOME, FromAgent, FunctionCall, ToAgent
 from sidecar.proxy.local import Answer
 from sidecar.proxy.recorder import Recorder
 from sidecar.proxy.steps import StepRequest
@@ -40,11 +40,11 @@ class MailCall(FunctionCall):
         """See ``LocalPerformer.run_in_agent``."""
         frame, was_handed_over, self._has_run = b"", False, True
         if self._frames.empty():  # otherwise the caller is gone
-            self._write(b"g", b"true")
-            while (frame := await self._frames.get())[:1] == b"h":
+            self._write(ToAgent.GO, b"true")
+            while (frame := await self._frames.get())[:1] == FromAgent.HANDING_OVER:
                 was_handed_over = True
-                self._write(b"d")
-        has_outcome = frame[:1] == b"r"
+                self._write(ToAgent.COMMITTED)
+        has_outcome = frame[:1] == FromAgent.OUTCOME
         body = frame[1:] if has_outcome else b"{}"
         status = mail.status_of(json.loads(body), was_handed_over=was_handed_over)
         return Answer(body, OUTCOME, status, "" if has_outcome else "the agent gave no outcome")

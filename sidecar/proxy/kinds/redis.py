@@ -1,22 +1,13 @@
 """Redis: the performer of each command, pipeline or transaction, which the agent's own client sends.
 
 The hook connects with ``GET /.dhp/redis`` for each. ``bridge.steps.kinds.redis`` has the rules and the form of
-commands and replies. The frames are like those of ``functions``:
-
-| The agent | The sidecar |
-|---|---|
-| ``c``: the request | ``p``: send it unrecorded; ``m``: see below; ``e``: a refusal; or one of those below |
-| ``r``: the outcome of ``x`` or ``g`` | ``x``: send these commands of the sidecar's on the same connection |
-| ``i``: it was interrupted after ``g`` | ``g``: send the request's commands |
-| ``k``: it has received ``a`` | ``a``: the recorded outcome; ``d``: committed, with any substitute outcome |
+commands and replies. The frames are those of ``functions``, and ``COMMITTED`` may hold a substitute outcome.
 
 A request has the ``server`` as the client names it, the ``peer`` that it is connected to, the ``db``, the
 ``commands`` and ``fresh`` values. It has a ``queue`` if the process takes jobs from one of its arguments. Between
 WATCH and EXEC it has ``watched``: the commands and the replies of each step that was replayed since WATCH.
 
-``m`` says that a message's channel gets a model's tokens. The hook sends it, and the run's further ones, itself.
-
-``g`` is true if commands of these names are always reads. The hook then sends the run's further ones by itself,
+``GO`` is true if commands of these names are always reads. The hook then sends the run's further ones by itself,
 and reports their replies as drawn values; see ``bridge.steps.kinds.value``. So those wait for no commit.
 Each has its commands' first words as ``of``, since the name of a key or a field may mark a secret.
 """
@@ -42,7 +33,7 @@ from bridge.steps.kinds.redis import Channels, Command, CommandTable, KeyState, 
 from bridge.steps.records import Recording
 from sidecar.errors import StoreError
 from sidecar.proxy.envelope import Streams
-from sidecar.proxy.kinds.functions import OUTCOME, FunctionCall
+from sidecar.proxy.kinds.functions import OUTCOME, FromAgent, FunctionCall, ToAgent
 from sidecar.proxy.local import Answer
 from sidecar.proxy.messages import UpstreamFailed
 from sidecar.proxy.recorder import Recorder
@@ -95,14 +86,14 @@ class RedisCall(FunctionCall):
         with suppress(CallRefused, StoreError):  # the recorder will meet it too
             self._server = await self._find_server()
         if self._server.is_unrecorded:
-            self._write(b"p")
+            self._write(ToAgent.UNRECORDED)
             return
         is_progress = self.MAY_BE_NEW = self._is_progress()
         if is_progress and str(asked["commands"][0][1]) in self._server.channels.of_tokens:
             if self._driver is not None and self._driver.facts.policy.sends:
-                self._write(b"m")
+                self._write(ToAgent.TOKENS)
             else:  # a restored turn must not show its tokens again
-                self._write(b"a", write({"replies": [0]}))
+                self._write(ToAgent.RECORDED, write({"replies": [0]}))
             return
         table, context = self._server.table, self._recorder.parser.context()
         if (question := table.question(asked["commands"])) and (replies := await self._ask([question])):
@@ -167,9 +158,9 @@ class RedisCall(FunctionCall):
         """Has the hook send commands. Returns their replies, or none if that fails."""
         if not commands:
             return ()
-        self._write(b"x", write(commands))
+        self._write(ToAgent.EXECUTE, write(commands))
         frame = await self._frames.get()
-        if frame[:1] != b"r":
+        if frame[:1] != FromAgent.OUTCOME:
             self._frames.put_nowait(frame)
             return ()
         return [*json.loads(frame[1:]).get("replies", ())]
@@ -301,12 +292,12 @@ class RedisCall(FunctionCall):
         if not self._frames.empty():
             raise UpstreamFailed("the command's caller is gone", sent=False)
         self._has_run = True
-        self._write(b"g", write(step is not None and all(map(self._server.table.is_always_read, commands))))
+        self._write(ToAgent.GO, write(step is not None and all(map(self._server.table.is_always_read, commands))))
         frame = await self._frames.get()
-        if frame[:1] == b"i":
+        if frame[:1] == FromAgent.INTERRUPTED:
             raise ConnectionResetError("the command was interrupted")
-        if frame[:1] != b"r":
-            raise UpstreamFailed("the command's process gave no outcome", sent=frame[:1] != b"n")
+        if frame[:1] != FromAgent.OUTCOME:
+            raise UpstreamFailed("the command's process gave no outcome", sent=frame[:1] != FromAgent.GAVE_UP)
         if "replies" not in (outcome := json.loads(frame[1:])):
             return Answer(frame[1:], OUTCOME, redis.NOT_DONE if outcome.get("refused") else redis.IN_DOUBT)
         if redis.is_turned_away(outcome["replies"]):
@@ -351,4 +342,4 @@ class RedisCall(FunctionCall):
 
     async def confirm(self) -> None:
         """See ``LocalPerformer.confirm``."""
-        self._write(b"d", write(self._substitute))
+        self._write(ToAgent.COMMITTED, write(self._substitute))

@@ -1,13 +1,7 @@
 """MCP over stdio: the requests that pass a relay are steps.
 
 The relay (``sidecar/hook/relay.py``) connects with ``GET /.dhp/stdio``. Its id serves as the MCP session, so a
-re-run continues the old server when the recorder names the old session. Each frame is one line that begins with
-its kind:
-
-- ``c``, ``s``: a line from or for the client or the server. The client's begins with its run and its fresh values.
-- ``i``, ``n`` from the relay: its state as it connects; the name that the server reports.
-- ``z``, ``g``, ``q`` from the relay: the agent has closed the server; the agent is gone; the server has ended.
-- ``t``, ``x`` for the relay: the tasks that have used the server; end the server.
+re-run continues the old server when the recorder names the old session.
 """
 
 from __future__ import annotations
@@ -33,6 +27,7 @@ from bridge.step_kinds import STDIO_SERVERS
 from bridge.steps import inputs as on
 from bridge.steps.kinds import mcp
 from bridge.steps.model import Outcome
+from sidecar.hook.relay import Frame
 from sidecar.proxy.envelope import Streams
 from sidecar.proxy.local import Answer, LocalPerformer
 from sidecar.proxy.messages import UpstreamFailed, take_tokens
@@ -191,12 +186,12 @@ class _Call(LocalPerformer):
         if answer.status != HTTPStatus.OK:
             self._fail("dhp-sidecar: the MCP server has ended", None)
         elif not self.silent:
-            self.client.write(b"c", answer.content)
+            self.client.write(Frame.CLIENT, answer.content)
 
     def _fail(self, text: str, code: object) -> None:
         if not (self.silent or self.hung_up.is_set()):
             error = {"code": _INTERNAL_ERROR, "message": text, "data": {"code": code}}
-            self.client.write(b"c", _encoded({"jsonrpc": "2.0", "id": self.message["id"], "error": error}))
+            self.client.write(Frame.CLIENT, _encoded({"jsonrpc": "2.0", "id": self.message["id"], "error": error}))
 
 
 class _Relay:
@@ -231,7 +226,7 @@ class _Relay:
     def target(self) -> str:
         return STDIO_SERVERS + re.sub(r"[^a-z0-9._-]+", "-", self.name.lower())[:64]
 
-    def write(self, kind: bytes, line: bytes = b"") -> None:
+    def write(self, kind: Frame, line: bytes = b"") -> None:
         if not self.writer.is_closing():
             self.writer.write(kind + line.replace(b"\n", b" ") + b"\n")
 
@@ -270,7 +265,7 @@ class StdioServers:
         relay = self._relays[session] = _Relay(session, writer, parent)
         try:
             async for frame in read_lines(reader):
-                if frame == b"q":
+                if frame == Frame.SERVER_ENDED:
                     self._make_room_for(relay)
                     relay.has_server = False
                     relay.give_up()
@@ -287,15 +282,15 @@ class StdioServers:
                 del self._relays[session]
 
     def _take(self, relay: _Relay, kind: bytes, line: bytes) -> None:
-        if kind == b"c":
+        if kind == Frame.CLIENT:
             run, fresh, line = line.split(b" ", 2)
             self._from_client(relay, line, {"dhp-run": run.decode(), "dhp-fresh": fresh.decode()})
-        elif kind == b"s":
+        elif kind == Frame.SERVER:
             self._from_server(relay, line)
-        elif kind == b"n":
+        elif kind == Frame.NAME:
             relay.name = json.loads(line)
             self.recorder.mcp.note_opened(relay.target, relay.session)
-        elif kind == b"i":
+        elif kind == Frame.GREETING:
             greeting = json.loads(line)
             relay.name, relay.identity = greeting["name"], greeting["identity"]
             relay.tasks, relay.has_state = set(greeting["tasks"]), bool(greeting["tasks"])
@@ -304,9 +299,9 @@ class StdioServers:
                 call = _Call(self, relay, {**message, "id": self._new_id()}, {})
                 relay.listings.append(self._begin(relay, call.serve(_encoded(call.message))))
                 asyncio.get_running_loop().call_later(LISTING_S, call.hung_up.set)
-        elif kind in (b"z", b"g"):
+        elif kind in (Frame.CLOSED_BY_AGENT, Frame.AGENT_GONE):
             relay.on_client_lost()
-            if kind == b"z":
+            if kind == Frame.CLOSED_BY_AGENT:
                 relay.tasks = set()
                 for each in (relay, *relay.continued):
                     each.has_state = False
@@ -336,7 +331,7 @@ class StdioServers:
             self._begin(relay, call.serve(line))
         elif method is None and key in relay.rerouted:
             server, number = relay.rerouted.pop(key)
-            server.write(b"s", _encoded({**message, "id": number}))
+            server.write(Frame.SERVER, _encoded({**message, "id": number}))
         elif (
             method == "notifications/cancelled"
             and isinstance(params, dict)
@@ -346,7 +341,7 @@ class StdioServers:
             cancelled.hung_up.set()
         else:
             relay.server_requests -= {key} if method is None else set()
-            relay.write(b"s", line)
+            relay.write(Frame.SERVER, line)
 
     def _from_server(self, relay: _Relay, line: bytes) -> None:
         message = _parsed(line)
@@ -358,9 +353,9 @@ class StdioServers:
             pass  # a late answer to a request of ours
         elif relay.has_client:
             relay.server_requests |= {key} if is_request and message["method"] != "ping" else set()
-            relay.write(b"c", line)
+            relay.write(Frame.CLIENT, line)
         elif is_request and message["method"] == "ping":
-            relay.write(b"s", _encoded({"jsonrpc": "2.0", "id": message["id"], "result": {}}))
+            relay.write(Frame.SERVER, _encoded({"jsonrpc": "2.0", "id": message["id"], "result": {}}))
         elif "method" in message:
             self._to_successor(relay, message, line)
 
@@ -369,9 +364,9 @@ class StdioServers:
         successor = next((call.client for call, _ in server.delivered.values() if call.client.has_client), None)
         if successor is not None and "id" in message:
             successor.rerouted[_key(number := self._new_id())] = server, message["id"]
-            successor.write(b"c", _encoded({**message, "id": number}))
+            successor.write(Frame.CLIENT, _encoded({**message, "id": number}))
         elif successor is not None:
-            successor.write(b"c", line)
+            successor.write(Frame.CLIENT, line)
         elif "id" in message:
             server.give_up()  # no client can answer it, so its calls will never end
 
@@ -396,7 +391,7 @@ class StdioServers:
         number = call.message["id"] if is_own else self._new_id()
         answer: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
         server.delivered[_key(number)] = call, answer
-        server.write(b"s", request if is_own else _encoded({**call.message, "id": number}))
+        server.write(Frame.SERVER, request if is_own else _encoded({**call.message, "id": number}))
         cancelling = spawn(_pass_cancellation(call, server, number, answer))
         try:
             line = await answer
@@ -416,7 +411,7 @@ class StdioServers:
             await self._forget_finished(server)
         if new := set(self.recorder.attribution.tasks_of(token)) - server.tasks:
             server.tasks |= new
-            server.write(b"t", _encoded(sorted(server.tasks)))
+            server.write(Frame.TASKS, _encoded(sorted(server.tasks)))
 
     async def _forget_finished(self, server: _Relay) -> None:
         finished = {task for task in [*server.tasks] if not await self.recorder.attribution.is_open(task)}
@@ -433,7 +428,7 @@ class StdioServers:
                 break
             await asyncio.sleep(POLL_S)
         server.has_server = False
-        server.write(b"x")
+        server.write(Frame.END_SERVER)
 
     def _make_room_for(self, ended: _Relay) -> None:
         """A server that ends under its client may lack a port or a lock that an idle copy of it holds."""
@@ -454,7 +449,7 @@ async def _pass_cancellation(
 
 def _cancel(server: _Relay, number: object) -> None:
     message = {"jsonrpc": "2.0", "method": "notifications/cancelled", "params": {"requestId": number}}
-    server.write(b"s", _encoded(message))
+    server.write(Frame.SERVER, _encoded(message))
 
 
 async def read_lines(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
