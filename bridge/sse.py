@@ -53,10 +53,12 @@ class Frame:
         return dict(field(line) for line in self.lines if line.startswith(b"id")).get(b"id", b"")
 
     def with_data(self, data: bytes) -> Frame:
-        """Returns the same event with other data, which has no line end."""
-        others = [line for line in self.lines if field(line)[0] != b"data"]
-        end = [others.pop()] if others and others[-1] in _BLANK_LINES else []
-        return Frame([*others, b"data: %b\n" % data if end else b"data: " + data, *end])
+        """Returns the same event with other data, which must be one line."""
+        places = [at for at, line in enumerate(self.lines) if field(line)[0] == b"data"]
+        lines, last = [*self.lines], self.lines[places[-1]]
+        lines[places[-1]] = b"data: " + data + last[len(last.rstrip(b"\r\n")) :]
+        dropped = set(places[:-1])
+        return Frame([line for at, line in enumerate(lines) if at not in dropped])
 
 
 class LineSplitter:

@@ -42,13 +42,10 @@ _BY_TARGET: Final = {
     FUNCTIONS: StepKind.FUNCTION, COMMANDS: StepKind.COMMAND, DATABASES: StepKind.SQL,
     STDIO_SERVERS: StepKind.STDIO,
 }  # fmt: skip
-# Releases up to 0.4.0 stored no kind. A new kind needs no row in the next two tables.
+# For entries that name no kind. A new kind needs no row here.
 _BY_VERB: Final = {
     "RUN": StepKind.COMMAND, "SQL": StepKind.SQL, "SMTP": StepKind.MAIL, "CONNECT": StepKind.CONNECTION,
 }  # fmt: skip
-_BY_API: Final = {"mcp_call": StepKind.MCP, "a2a_message": StepKind.CHILD, "mail": StepKind.MAIL} | dict.fromkeys(
-    ("openai_chat", "openai_responses", "anthropic", "gemini", "gemini_stream", "model"), StepKind.MODEL
-)
 
 
 def kind_of_target(target: str) -> StepKind | None:
@@ -61,7 +58,7 @@ def kind_of_entry(body: Mapping[str, Any]) -> StepKind:
     if stored := StepKind.__members__.get(str(body.get("kind")).upper()):
         return stored
     verb, _, name = str(body.get("label", body.get("call"))).partition(" ")
-    found = _BY_VERB.get(verb) or kind_of_target(body.get("target", name)) or _BY_API.get(body.get("api", ""))
+    found = _BY_VERB.get(verb) or kind_of_target(body.get("target", name))
     return found or (StepKind.MCP if "#" in name else StepKind.HTTP)
 
 

@@ -27,8 +27,9 @@ from bridge.calls.content.usage import UsageReader
 from bridge.calls.identity.keys import Call
 from bridge.calls.services.apis import MODEL_HOST, MODELS, is_model_path
 from bridge.calls.stored.ledger import CallPhase
+from bridge.entries import parse_entry
 from bridge.journal import Entry, Kind
-from bridge.jsontext import Json, object_at, parse_stored
+from bridge.jsontext import Json, object_at
 from bridge.step_kinds import StepKind
 
 _NAME_MAX: Final = 120
@@ -228,7 +229,7 @@ class Spend:
         """Applies the next entries of a journal."""
         for entry in entries:
             if entry.kind is Kind.CALL and entry.body is not None:
-                self.apply(entry.at, parse_stored(entry.body))
+                self.apply(entry.at, parse_entry(entry))
             self.position = entry.seq
 
     def apply(self, at: int, body: Mapping[str, Any]) -> None:

@@ -18,8 +18,8 @@ from typing import NamedTuple
 
 from bridge.consensus.quorum import Append, Refusal, Refused, VoterView
 from bridge.consensus.voterset import Voters, VoterSets, all_voters, named_by, without_lost
+from bridge.entries import parse_entry
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored
 
 MEMBERS = "members"
 VOTERS_PER_HANDOFF = 3
@@ -51,7 +51,7 @@ def member_list(entries: Iterable[Entry], committed: int) -> MemberList:
     """
     known = [entry for entry in entries if entry.seq <= committed]
     sets = VoterSets(((),)).apply(known)
-    changes = [parse_stored(entry.body or b"{}") for entry in known if entry.kind is Kind.VOTERS]
+    changes = [parse_entry(entry) for entry in known if entry.kind is Kind.VOTERS]
     lost = [each.get("lost") for each in changes]
     gone = all_voters([tuple(map(str, each)) for each in lost if isinstance(each, list)])
     return MemberList(sets.since, sets.newest, gone, str(changes[-1].get("forced", "")) if changes else "")
@@ -202,7 +202,7 @@ def check_placement(view: VoterView, append: Append, held: MemberList) -> Refuse
     first = append.entries[0] if append.entries else None
     if first is None or first.kind is not Kind.DISPATCHED or append.committed or first.fence != append.fence:
         return None
-    body = parse_stored(first.body or b"{}")
+    body = parse_entry(first)
     right = [*choose_voters(append.task, held.members)]
     if body.get("list") == held.version and body.get("voters") == right:
         return None

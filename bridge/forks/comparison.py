@@ -17,8 +17,9 @@ from bridge.a2a.task.listing import is_withdrawn
 from bridge.calls.identity.fresh import Fresh
 from bridge.calls.identity.keys import MASKS
 from bridge.calls.stored.requests import StoredRequest
+from bridge.entries import parse_entry
 from bridge.journal import Entry, Kind
-from bridge.jsontext import Json, parse_stored, write
+from bridge.jsontext import Json, write
 
 _CONTEXT: Final = 12
 _LONGER_BY: Final = 12
@@ -114,7 +115,7 @@ def result_of(entries: Sequence[Entry]) -> Json:
     status = task.get("status") or {"state": COMPLETED}
     agent_messages = [each for each in task.get("history") or () if each.get("role") == "ROLE_AGENT"]
     for entry in (each for each in entries if each.kind is Kind.REPLY):
-        body = parse_stored(entry.body or b"{}")
+        body = parse_entry(entry)
         status = {"state": "error" if "error" in body else COMPLETED, **(body.get("event") or {})}
     message = status.get("message") or (agent_messages[-1] if agent_messages else {})
     return {

@@ -20,8 +20,9 @@ from bridge.calls.stored.ledger import (
 )
 from bridge.calls.stored.requests import RequestWriter, StoredRequests
 from bridge.calls.stored.sessions import valid_marks
+from bridge.entries import parse_entry
 from bridge.journal import CONTENT_BEGINS, Draft, Entry, Kind
-from bridge.jsontext import Json, parse_stored, write
+from bridge.jsontext import Json, write
 from bridge.lifecycle.envelope import MessageKey, task_id
 from bridge.review import DONE
 from bridge.steps.history import History
@@ -78,7 +79,7 @@ class Original:
                 and entry.body
                 and not entry.body.startswith(CONTENT_BEGINS)
             ):
-                body = parse_stored(entry.body)
+                body = parse_entry(entry)
                 if body.get("phase") != CallPhase.RESUME:  # the steps that a resume has dropped have happened
                     history.apply(entry.seq, entry.kind, body)
                 if entry.kind is Kind.CALL:
@@ -104,7 +105,7 @@ class Original:
                 and each.kind in READ_KINDS
                 and (each.kind is not Kind.CALL or each.seq in self.calls)
             ):
-                values.apply(each.seq, each.kind, self.calls.get(each.seq) or parse_stored(each.body or b"{}"))
+                values.apply(each.seq, each.kind, self.calls.get(each.seq) or parse_entry(each))
         return values.entries
 
     def own_effects(self) -> set[int]:
@@ -129,9 +130,7 @@ class Original:
         """Returns the calls that led to the task's result: the last run's, and those before its checkpoint."""
         used = [each for each in self.calls.values() if each["phase"] in (*_BEGINS, CallPhase.REPLAYED)]
         last = max((each["run"] for each in used), default=0)
-        steps = (
-            each for each in self.entries if each.kind is Kind.STEP and "state" in parse_stored(each.body or b"{}")
-        )
+        steps = (each for each in self.entries if each.kind is Kind.STEP and "state" in parse_entry(each))
         cut = max((each.seq for each in steps), default=0)
         calls = (each["call"] for each in used if each["run"] > 0 and (each["run"] == last or each["call"] < cut))
         return [call for call in dict.fromkeys(calls) if not self.recordings[call].replaced]
@@ -196,7 +195,7 @@ class Copy:
             if entry.seq in messages:
                 drafts += (Draft(kind, write(each)) for kind, each in messages[entry.seq])
             elif entry.kind is Kind.RESOLVED:
-                drafts += self._decisions(parse_stored(entry.body or b"{}"))
+                drafts += self._decisions(parse_entry(entry))
             elif body is not None and body["call"] in self.kept and body["phase"] in (*_BEGINS, *_OUTCOMES):
                 drafts.append(Draft(Kind.CALL, write(self._call(entry.seq, body))))
             elif body is not None and body["phase"] in (CallPhase.EFFECT, CallPhase.LEFT, CallPhase.AGENT):

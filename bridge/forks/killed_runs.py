@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from bridge.calls.stored.ledger import CallPhase
+from bridge.entries import begins_run
 from bridge.journal import Kind
 from bridge.jsontext import Json, without_members
 from bridge.resume.loops import CLEAR, SEALED
@@ -63,7 +64,7 @@ class KilledJournal:
         """Moves each unrecorded use of the first run behind the copy that the run had last been given."""
         runs, place = 0, 1
         for at, kind, body in self._own:
-            runs += kind is Kind.BOUND and bool(body.get("fresh"))
+            runs += begins_run(kind, body)
             if body.get("phase") == CallPhase.REPLAYED:
                 place = self._ends.get(body.get("open", body["call"]), place)
             yield place if runs <= 1 and body.get("phase") in _USES else at, kind, body

@@ -120,22 +120,6 @@ class MemberTable:
         """Returns how many alive members, possibly including this one, probe the named member."""
         return len(self.alive) + 1 if self._has_vote(name) else len(self.voting) + self._votes
 
-    def takeover_candidates(self, group: str) -> list[str]:
-        """Lists the members that appear able to take over a handoff of this group, for choosing a standby.
-
-        Returns:
-            Sorted names, including this member's if it qualifies.
-        """
-        return [
-            status.name
-            for (status, _), state in self.all()
-            if state is State.ALIVE
-            and status.group == group
-            and status.ready
-            and not status.draining
-            and status.capacity
-        ]
-
     def __len__(self) -> int:
         """Returns the number of alive and suspected members, including this one."""
         return len(self.alive) + len(self._suspects) + 1

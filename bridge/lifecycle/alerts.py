@@ -9,8 +9,9 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import quote
 
+from bridge.entries import parse_entry
 from bridge.journal import Entry, Kind
-from bridge.jsontext import Json, parse_stored
+from bridge.jsontext import Json
 
 BLOCK_MAX: Final = 3000
 """Slack refuses a message with a longer block."""
@@ -26,7 +27,7 @@ def chat_message(task: str, entry: Entry, console: str) -> Json:
         entry: that entry.
         console: the console's URL; "" if there is none.
     """
-    body, name = parse_stored(entry.body or b"{}"), quote(task, safe="")
+    body, name = parse_entry(entry), quote(task, safe="")
     if entry.kind is Kind.REVIEW:
         headline, command = f"Task {name[:8]} waits for a review.", f"dhp-sidecar review show {name}"
         steps = [f"{each['step']}: {each.get('call', '')}".rstrip(": ") for each in body.get("effects") or ()]

@@ -59,11 +59,6 @@ class Forwarding:
     stage: ForwardStage
 
 
-def under_older_owner(stages: dict[str, ForwardStage]) -> dict[str, ForwardStage]:
-    """Counts held messages as sent, because an owner before 0.5.0 sends them without a mark."""
-    return {key: "sent" if stage == "held" else stage for key, stage in stages.items()}
-
-
 def input_key(body: Body) -> str:
     """Names an input's message. An id can be reused, and a position can change until it is committed."""
     return f"{body.get('digest', '')} {body['id']}"

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
+from bridge.calls.stored.ledger import CallPhase
 from bridge.journal import Entry, Kind
 from bridge.lifecycle import answered
 from bridge.lifecycle.queue import QUEUED
@@ -137,7 +138,7 @@ class Headway:
             case Kind.EVENT:
                 return self._events.step()
             case Kind.CALL:
-                is_outcome = body.get("phase") in ("answer", "replayed") and "again" not in body
+                is_outcome = body.get("phase") in (CallPhase.ANSWER, CallPhase.REPLAYED) and "again" not in body
                 return is_outcome and self._calls.step()
             case Kind.STEP if entry.body_hash != self._checkpoint:
                 self._checkpoint, self._calls = entry.body_hash, _Distance()  # later runs begin here

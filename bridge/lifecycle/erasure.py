@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from bridge.entries import parse_entry
 from bridge.errors import BrokenChain
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored
 from bridge.lifecycle.handoff import Handoff
 
 
@@ -41,7 +41,7 @@ def erased_by(entries: Sequence[Entry]) -> tuple[str, int] | None:
     """Returns the operator and time (ms since 1970 UTC) of the erasure, or None if this copy lacks them."""
     for entry in reversed(entries):
         if entry.kind is Kind.RESOLVED and entry.body is not None:
-            body = parse_stored(entry.body)
+            body = parse_entry(entry)
             if body.get("erased") is True:
                 return str(body.get("by")), entry.at
     return None

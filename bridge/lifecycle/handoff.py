@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from bridge.calls.stored.ledger import FORMAT, REVIEW_ENTRY, CallLedger, CallPhase, check_format
+from bridge.entries import Bound, begins_run, parse_entry
 from bridge.errors import BrokenChain, IllegalTransition
 from bridge.journal import NO_FENCE, REVIEWS, TERMINAL, UNLOADED, Entry, Fence, Kind, Tip, check_link, genesis
-from bridge.jsontext import parse_stored
 from bridge.lifecycle import answered
 from bridge.lifecycle.answered import ForwardStage
 from bridge.lifecycle.attempts import OPERATOR, AttemptPhase, ExemptRuns, Headway
@@ -29,8 +29,6 @@ _SHOW_NO_WORK = (
     "unrecorded", "outside", "grant", "memory", "values", "format", "answer", "delivered", "resume", "books",
 )  # fmt: skip
 """The phases of ``call`` entries that do not prove that an agent has accepted a request."""
-
-GRANT: Final = answered.GRANT
 
 
 @dataclass(slots=True)
@@ -135,6 +133,11 @@ class Handoff:
         if handoff.cut and handoff.step is None:
             raise BrokenChain(handoff.cut, "the newest checkpoint has no body")
         return handoff
+
+    @property
+    def binding(self) -> Bound:
+        """Where the newest run is, according to ``bound``."""
+        return Bound.of(self.bound or {})
 
     @property
     def cancel_pending(self) -> bool:
@@ -251,17 +254,13 @@ def attempts_delta(kind: Kind, body: Body) -> int:
 
     Binding a new run adds an attempt. Orphaning a run whose request was never sent takes it back.
     """
-    if kind is Kind.BOUND:
-        return int(body.get("fresh") is True)
-    return -int(kind is Kind.ORPHANED and body.get("unsent") is True)
+    return begins_run(kind, body) - int(kind is Kind.ORPHANED and body.get("unsent") is True)
 
 
 def _body_of(entry: Entry) -> Body:
-    if entry.body is not None:
-        return parse_stored(entry.body)
-    if entry.kind == Kind.STEP:
-        return {}
-    raise BrokenChain(entry.seq, f"the body of the {entry.kind} entry is missing")
+    if not entry.body and (entry.kind is not Kind.STEP or entry.body is not None):
+        raise BrokenChain(entry.seq, f"the body of the {entry.kind} entry is missing")
+    return parse_entry(entry)
 
 
 def _text(entry: Entry, body: Body, name: str) -> str:
@@ -283,9 +282,7 @@ def _on_dispatched(handoff: Handoff, entry: Entry, body: Body) -> None:
 def _on_claimed(handoff: Handoff, entry: Entry, body: Body) -> None:
     owner, session = _text(entry, body, "owner"), entry.fence.session
     # A worker's run is no agent's task. Its fence has the session of a sidecar, which outlives the worker.
-    is_taken = (
-        handoff.state is State.RUNNING and (handoff.bound or {}).get("task") and session != handoff.fence.session
-    )
+    is_taken = handoff.state is State.RUNNING and handoff.binding.task and session != handoff.fence.session
     is_lapse = is_taken and body.get("reason") != OPERATOR
     handoff.tally = handoff.tally.claimed(session, taken_from=handoff.fence.session if is_lapse else "")
     handoff.owner, handoff.fence = owner, entry.fence
@@ -302,10 +299,8 @@ def _bound(handoff: Handoff, entry: Entry, body: Body) -> None:
     handoff.is_unsent = "announces" in body
     handoff.accepted = handoff.accepted or bool(body.get("task"))
     handoff.coverage.on_bound(body)
-    if body.get("fresh"):
+    if begins_run(entry.kind, body):
         handoff.forwards = {}
-    elif not body.get("marks"):
-        handoff.forwards = answered.under_older_owner(handoff.forwards)
 
 
 def _on_orphaned(handoff: Handoff, entry: Entry, body: Body) -> None:
@@ -382,25 +377,26 @@ def _review(handoff: Handoff, entry: Entry, body: Body) -> None:
 
 
 def _call(handoff: Handoff, entry: Entry, body: Body) -> None:
-    if body.get("phase") == CallPhase.FORMAT:
+    phase = body.get("phase")
+    if phase == CallPhase.FORMAT:
         check_format(body["format"])
         handoff.has_format |= body["format"] == FORMAT
         handoff.coverage.asks_review |= body == REVIEW_ENTRY
         return
-    if body.get("phase") == "exempt":
+    if phase == CallPhase.EXEMPT:
         handoff.coverage.exemptions |= dict.fromkeys(map(tuple, body["uses"]))
         return
     handoff.calls = handoff.calls or CallLedger()
     handoff.calls.apply(body)
     handoff.coverage.on_call(body)
-    if body.get("phase") in ("content", "files"):  # snapshots have their own limit, which fails no task
+    if phase in (CallPhase.CONTENT, CallPhase.FILES):  # snapshots have their own limit, which fails no task
         handoff.exempt += len(entry.body or b"")
-    elif body.get("phase") == "fork":  # nor do the entries that a fork has copied count
+    elif phase == CallPhase.FORK:  # nor do the entries that a fork has copied count
         handoff.exempt = max(handoff.exempt, handoff.size)
-    elif body.get("phase") == "intent":  # a rate limiter may count in Redis before it turns a request away
+    elif phase == CallPhase.INTENT:  # a rate limiter may count in Redis before it turns a request away
         handoff.called |= body.get("kind") != StepKind.REDIS
     else:
-        handoff.called |= body.get("phase") not in _SHOW_NO_WORK
+        handoff.called |= phase not in _SHOW_NO_WORK
 
 
 def _on_ended(handoff: Handoff, entry: Entry, _: Body) -> None:

@@ -21,7 +21,6 @@ STAGGER_MS = 200
 ATTEMPTS_MAX = 5
 DISPATCH_MAX_MS = 60_000
 ABSENT_MAX_MS = 4_000
-NO_PROGRESS_MAX = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,18 +86,6 @@ class Review:
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
     """End the handoff as failed (``expired`` if no run ever began) and keep its whole journal."""
-
-    reason: str
-
-
-@dataclass(frozen=True, slots=True)
-class Apply:
-    """Apply the task snapshot that the agent returned, because the task has ended or needs input."""
-
-
-@dataclass(frozen=True, slots=True)
-class Orphan:
-    """Release the handoff so that another sidecar can resume it, because the run is lost."""
 
     reason: str
 
@@ -272,12 +259,3 @@ def own_share_first(tasks: Sequence[str], standbys: Sequence[str], name: str) ->
 def my_delay_ms(rank: int, stagger_ms: int = STAGGER_MS) -> int:
     """Returns how long the standby at this rank waits for the standbys before it to claim."""
     return rank * stagger_ms
-
-
-class GetTaskResult(StrEnum):
-    """The result of GetTask after a stream ended cleanly without a terminal state."""
-
-    DONE = "done"  # terminal, or waiting for the client
-    WORKING = "working"
-    NOT_FOUND = "not_found"
-    NO_ANSWER = "no_answer"

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+from bridge.entries import parse_entry
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored
 from bridge.lifecycle.attempts import PLANNED
 
 DELAY_FIRST_S: Final = 0.1
@@ -119,7 +119,7 @@ def crashes_suffered(entries: Sequence[Entry], crashed: Sequence[Lifetime]) -> i
         if entry.kind is Kind.BOUND:
             bound_at = entry.at
         elif entry.kind is Kind.ORPHANED and entry.body is not None:
-            body = parse_stored(entry.body)
+            body = parse_entry(entry)
             if not body.get("unsent") and body.get("reason") not in PLANNED:
                 lost_at.add(bound_at)
     return sum(any(each.after < at <= each.until for at in lost_at) for each in crashed)

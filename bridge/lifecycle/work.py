@@ -30,6 +30,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+from bridge.entries import parse_entry
 from bridge.errors import BrokenChain
 from bridge.journal import TERMINAL, Entry, Fence, Kind
 from bridge.jsontext import parse_stored
@@ -249,7 +250,7 @@ class Work:
         if body is None:
             if entry.body is None and kind is not Kind.STEP:
                 raise BrokenChain(entry.seq, f"the body of the {kind} entry is missing")
-            body = NOTHING_TO_PARSE if entry.body is None else parse_stored(entry.body)
+            body = NOTHING_TO_PARSE if entry.body is None else parse_entry(entry)
         budget = (
             self._initial_budget(handoff.task_id, body, trusted=trusted)
             if kind is Kind.DISPATCHED

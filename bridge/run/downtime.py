@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from bridge.calls.stored.ledger import CallPhase
+from bridge.entries import parse_entry
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored
 
 COMMIT_LAG_MS: Final = 1_000
 """A call may have been on its way to the journal for this long when the run's last event was committed."""
@@ -40,7 +40,7 @@ class Downtime:
             self.since_ms = max(self.since_ms, entry.at - COMMIT_LAG_MS)
         if entry.kind not in (Kind.BOUND, Kind.CALL):
             return
-        body, self.session = parse_stored(entry.body or b"{}"), entry.fence.session
+        body, self.session = parse_entry(entry), entry.fence.session
         phase = body.get("phase")
         if body.get("fresh") is True:
             self.since_ms, self.open_calls = entry.at, set()

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from bridge.entries import Bound, parse_entry
 from bridge.journal import TERMINAL, Entry, Kind
-from bridge.jsontext import parse_stored
 from bridge.lifecycle.states import State
 from bridge.run.inputs import Answer, ReadError, ResultUnread, TaskMissing, TurnEnding
 from bridge.run.state import Facts, Request, RequestKind, Run, RunPhase, StreamEnd, ToOrphan, TurnShape
@@ -163,8 +163,8 @@ def successor_reattached(entries: Iterable[Entry], endpoint: str, agent_task: st
         if entry.kind in TERMINAL:
             return False
         if entry.kind is Kind.BOUND and entry.body is not None:
-            bound = parse_stored(entry.body)
-            reattached = (bound.get("endpoint"), bound.get("task")) == (endpoint, agent_task)
+            bound = Bound.of(parse_entry(entry))
+            reattached = (bound.endpoint, bound.task) == (endpoint, agent_task)
         elif entry.kind is Kind.REVIEW and reattached is None:
             reattached = False  # a review may last for days, and a new run follows it
     return reattached

@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
+from bridge.entries import parse_entry
 from bridge.errors import RecordRefused
 from bridge.journal import NO_FENCE, Draft, Entry, Fence, Kind, chain, entry_hash, tip_of
-from bridge.jsontext import parse, parse_stored, write
+from bridge.jsontext import parse, write
 from bridge.lifecycle.budget import amount
 from bridge.lifecycle.states import TRANSITIONS, State
 from bridge.lifecycle.work import Work
@@ -127,13 +128,13 @@ def _last_ingested(entries: Sequence[Entry], shipped: int) -> int | None:
     """Returns the last checkpoint number that was ingested, or None if a worker here has claimed the handoff."""
     if len(entries) <= max(1, shipped):
         return -1
-    last = parse_stored(entries[-1].body or b"{}")
+    last = parse_entry(entries[-1])
     return last.get("seq") if last.get("reason") == INGESTED else None
 
 
 def _newer_checkpoints(received: Received, after: int) -> list[Checkpoint]:
     """Returns the checkpoints that are newer than ``after`` and than those in the shipped journal."""
-    steps = (parse_stored(each.body) for each in received.journal if each.kind is Kind.STEP and each.body)
+    steps = (parse_entry(each) for each in received.journal if each.kind is Kind.STEP and each.body)
     covered = {state_hash(step["state"]) for step in steps if "state" in step}
     after = max([after, *(seq for seq, each in received.checkpoints.items() if each.digest in covered)])
     return [each for seq, each in sorted(received.checkpoints.items()) if seq > after]

@@ -18,8 +18,8 @@ from typing import Any, Final, NoReturn, cast
 from weakref import WeakValueDictionary
 
 from bridge.consensus.quorum import Refused
+from bridge.entries import parse_entry
 from bridge.journal import Fence, Kind
-from bridge.jsontext import parse_stored
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import Work, task_of_work
 from sidecar.errors import Fenced, Held, ResultRejected, StoreError, StoreUnavailable
@@ -191,7 +191,7 @@ class Leases:
     def _earlier_result(self, work: Work, request: str) -> int:
         """Returns the position that a request reached the first time, or raises the error that it recorded."""
         entry = self._store.voter.read(work.handoff.task_id, work.requests[request] - 1)[0]
-        body = parse_stored(entry.body or b"{}")
+        body = parse_entry(entry)
         if "refused" in body:
             hint = "complete it again with a result that satisfies output_schema"
             raise ResultRejected(f"handoff {work.handoff.handoff_id[:12]}: {body['refused']}", hint)

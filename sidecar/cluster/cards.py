@@ -2,8 +2,7 @@
 
 A gateway has no agent and no shared store, but needs each group's card to know which paths to serve. It polls a
 sidecar of the group with the digest of its cached card, so a card is transferred only when it has changed. The
-cached card is served even while all peers are down. If a peer of an older version does not support the request,
-the next peer is tried.
+cached card is served even while all peers are down.
 """
 
 from __future__ import annotations

@@ -131,9 +131,8 @@ class TemporaryLinks:
 # I/O driver for ``bridge.gossip``: feeds it time, randomness and messages, and carries out its effects.
 #
 # A message uses an existing link to its recipient, or else a temporary one; an immediate response is piggybacked
-# on the reply. A message that cannot be sent is dropped, which the protocol tolerates. A peer of an older version
-# refuses gossip and never gossips itself, so gossip never declares it dead. Gossip does not decide ownership or
-# lease expiry.
+# on the reply. A message that cannot be sent is dropped, which the protocol tolerates. Gossip does not decide
+# ownership or lease expiry.
 
 
 STATUS_S = 0.5

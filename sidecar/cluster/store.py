@@ -253,7 +253,7 @@ class MemberReads:
 
     async def _query_queues(self, query: Callable[[Reads | PeerLink], Awaitable[T]]) -> list[T]:
         async def reply_of(store: Reads | PeerLink) -> list[T]:
-            with suppress(PeerUnavailable, TimeoutError):  # also an older release, which has no queue
+            with suppress(PeerUnavailable, TimeoutError):
                 async with asyncio.timeout(None if store is self._local else SLOW_S):
                     return [await query(store)]
             return []

@@ -12,8 +12,9 @@ from typing import Any
 from bridge.a2a.task.journal_fold import refold
 from bridge.advice import HAPPENED, case_of
 from bridge.calls.stored.ledger import CallPhase, step_of
+from bridge.entries import parse_entry
 from bridge.journal import TERMINAL, Entry, Kind
-from bridge.jsontext import parse_stored, write
+from bridge.jsontext import write
 from bridge.lifecycle.work import is_worker_journal
 from bridge.review import decisions, resolved_receipts
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput, JournalReader, read_verified, resolve
@@ -59,7 +60,7 @@ def document(verdict: Verdict, entries: Sequence[Entry]) -> Json:
         "state": str(handoff.state),
         "attempts": handoff.attempts,
         "owners": [row(entry) for entry in valid if entry.kind in (Kind.CLAIMED, Kind.ORPHANED)],
-        "words": [{**row(entry), "body": _body(entry)} for entry in valid if entry.kind in _OPERATOR_KINDS],
+        "words": [{**row(entry), "body": parse_entry(entry)} for entry in valid if entry.kind in _OPERATOR_KINDS],
         "receipts": receipts(valid),
         **({"calls": {**handoff.calls.totals(), "effects": effects(valid)}} if handoff.calls else {}),
         "result": result_of(valid),
@@ -72,10 +73,12 @@ def receipts(entries: Sequence[Entry]) -> list[Any]:
     found: list[Any] = []
     for entry in entries:
         if entry.kind is Kind.STEP:
-            found += _body(entry).get("receipts") or ()
+            found += parse_entry(entry).get("receipts") or ()
         elif entry.kind is Kind.RESOLVED:
             # The word that a held call must not be sent is no receipt.
-            marks = (each for each in decisions(_body(entry)) if "reason" not in each or _asks_if_happened(each))
+            marks = (
+                each for each in decisions(parse_entry(entry)) if "reason" not in each or _asks_if_happened(each)
+            )
             found = resolved_receipts(found, marks)
     return found
 
@@ -88,7 +91,7 @@ def effects(entries: Sequence[Entry]) -> list[Json]:
     """Returns each recorded effect with the last entry that says what became of it."""
     found: dict[int, Json] = {}
     for entry in entries:
-        body = _body(entry) if entry.kind is Kind.CALL else {}
+        body = parse_entry(entry) if entry.kind is Kind.CALL else {}
         if "effect" in body and "copied" not in body:
             found[body["call"]] = {
                 "step": step_of(body["call"]), "call": body["label"], "key": body["idempotency_key"]
@@ -110,11 +113,11 @@ def journal_events(entries: Sequence[Entry]) -> Iterator[Json]:
     """Yields a journal's events with position, fence and time. For a worker's journal, yields every entry."""
     if is_worker_journal(entries):
         for entry in entries:
-            yield {**_position(entry), "kind": str(entry.kind), "body": _body(entry)}
+            yield {**_position(entry), "kind": str(entry.kind), "body": parse_entry(entry)}
         return
     for entry in entries:
         if entry.kind is Kind.EVENT or entry.kind in TERMINAL:
-            body = _body(entry)
+            body = parse_entry(entry)
             if body.get("streamed"):
                 continue  # this entry only closes a stream of Messages
             payload = body.get("event") or (
@@ -130,9 +133,5 @@ def _position(entry: Entry) -> Json:
 def result_of(entries: Sequence[Entry]) -> Any:
     """Returns a worker's result, or the Task as its client sees it."""
     if is_worker_journal(entries):
-        return next((_body(entry).get("result") for entry in entries if entry.kind is Kind.COMPLETED), None)
+        return next((parse_entry(entry).get("result") for entry in entries if entry.kind is Kind.COMPLETED), None)
     return refold(entries).task()
-
-
-def _body(entry: Entry) -> Json:
-    return parse_stored(entry.body) if entry.body is not None else {}

@@ -18,9 +18,10 @@ from bridge.a2a.task.journal_fold import OF_CLIENTS, message_of
 from bridge.calls.services.apis import is_model_path
 from bridge.calls.stored.ledger import CallPhase
 from bridge.consensus.lease import Evidence
+from bridge.entries import parse_entry
 from bridge.errors import BridgeError
 from bridge.journal import TERMINAL, Entry, Kind
-from bridge.jsontext import parse_stored, write
+from bridge.jsontext import write
 from bridge.lifecycle import approval
 from bridge.lifecycle.attempts import OPERATOR, PLANNED
 from bridge.lifecycle.handoff import attempts_delta
@@ -155,7 +156,7 @@ class History:
         attempts_before, body = self.attempts, {}
         if handler := _HANDLERS.get(entry.kind):
             with suppress(*UNREADABLE):
-                handler(self, entry, body := parse_stored(entry.body) if entry.body else {})
+                handler(self, entry, body := parse_entry(entry))
         self._note_interruption(entry, body, added=self.attempts - attempts_before)
         self.state, self._last_at = state, entry.at
         if entry.kind in _PROGRESS:

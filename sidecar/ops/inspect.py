@@ -17,11 +17,12 @@ from typing import BinaryIO, TextIO
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, TASK_STATES
 from bridge.calls.stored.ledger import step_of
+from bridge.entries import parse_entry
 from bridge.errors import BridgeError, BrokenChain
 from bridge.forks.copies import possible_forks
 from bridge.forks.retries import RETRY
 from bridge.journal import NO_FENCE, Entry, Tip, tip_of, to_line
-from bridge.jsontext import Json, parse_stored, write
+from bridge.jsontext import Json, write
 from bridge.lifecycle.chosen_ids import journal_id
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
@@ -294,7 +295,7 @@ def _find_as_printed(reader: JournalReader, text: str) -> Sequence[str]:
 
 def _handoff_of(first: Entry | None) -> str:
     try:
-        return str(parse_stored(first.body)["handoff"]) if first is not None and first.body else ""
+        return str(parse_entry(first)["handoff"]) if first is not None and first.body else ""
     except (BridgeError, ValueError, LookupError, TypeError):
         return ""
 

@@ -13,9 +13,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from bridge.advice import quoted
+from bridge.entries import parse_entry
 from bridge.errors import BridgeError
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse, parse_stored, write
+from bridge.jsontext import parse, write
 from sidecar.config import OPTIONS, Config
 from sidecar.config.options import LOOPBACK_FOR_WILDCARD, authority
 from sidecar.errors import StoreError
@@ -103,7 +104,7 @@ def open_review(entries: Sequence[Entry]) -> Json | None:
     for entry in reversed(entries):
         if entry.kind is Kind.REVIEW and entry.body is not None:
             number = sum(other.kind is Kind.REVIEW for other in entries)
-            return {"since": entry.at, "detail": "", **parse_stored(entry.body), "number": number}
+            return {"since": entry.at, "detail": "", **parse_entry(entry), "number": number}
         if entry.kind is Kind.RESOLVED:
             return None
     return None

@@ -15,8 +15,8 @@ from bridge.advice import advice, command_line
 from bridge.calls.log import CallRow, Source
 from bridge.calls.spend import Cost
 from bridge.calls.stored.ledger import CallPhase
+from bridge.entries import parse_entry
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored
 from bridge.lifecycle.deadletter import dead_letter_info, settled_by
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
@@ -169,7 +169,7 @@ class _Summary:
         """Whether a review has stopped the run after a kill before it reached the agent."""
         since = dropwhile(lambda entry: entry.kind is not Kind.BOUND, self._entries[kill.seq :])
         for entry in islice(since, 1, None):
-            body = parse_stored(entry.body) if entry.kind is Kind.CALL and entry.body else {}
+            body = parse_entry(entry) if entry.kind is Kind.CALL and entry.body else {}
             if body.get("phase") not in (CallPhase.FORMAT, CallPhase.RESUME):
                 return entry.kind is Kind.REVIEW
         return False

@@ -20,9 +20,9 @@ from bridge.advice import replied
 from bridge.calls.log import CallLog, Source
 from bridge.calls.stored.commands import ending, result_in
 from bridge.calls.stored.ledger import REVIEW_ENTRY, step_of
+from bridge.entries import parse_entry
 from bridge.errors import BridgeError
 from bridge.journal import TERMINAL, Entry, Kind, is_bulk
-from bridge.jsontext import parse_stored
 from bridge.lifecycle import answered
 from bridge.lifecycle.push import PUSHES
 from bridge.review import decisions
@@ -117,7 +117,7 @@ def warnings_of(entries: Iterable[Entry]) -> dict[int, str]:
     for entry in entries:
         with suppress(BridgeError, AttributeError, TypeError, KeyError):
             if entry.kind is Kind.CALL and b'"phase":"local"' in (entry.body or b"")[:40]:
-                changes.append(visible(parse_stored(entry.body or b"")["change"], 300))
+                changes.append(visible(parse_entry(entry)["change"], 300))
             for notice, text in _notices_in(entry, " and ".join(changes) or "changed files"):
                 if notice not in seen:
                     seen.append(notice)
@@ -127,7 +127,7 @@ def warnings_of(entries: Iterable[Entry]) -> dict[int, str]:
 
 def _notices_in(entry: Entry, change: str) -> Iterator[tuple[Json, str]]:
     if entry.kind is Kind.BOUND and entry.body:
-        body = parse_stored(entry.body)
+        body = parse_entry(entry)
         if notice := body.get("files"):
             yield (
                 notice,
@@ -145,10 +145,10 @@ def _notices_in(entry: Entry, change: str) -> Iterator[tuple[Json, str]]:
             why = f" They were not replayed: {notice['obstacle']}" if "obstacle" in notice else ""
             yield notice, f"conversation forgotten ({notice['reason']}): {notice['message']}{why}"
     elif entry.kind is Kind.EVENT and entry.body and ASKED_AGAIN.encode() in entry.body:
-        notice = dialect.body_of(parse_stored(entry.body)["event"])["metadata"][ASKED_AGAIN]
+        notice = dialect.body_of(parse_entry(entry)["event"])["metadata"][ASKED_AGAIN]
         yield notice, f"question asked again: {notice['message']}"
     if entry.kind is not Kind.CALL and entry.body and DISPLACED_FILES.encode() in entry.body:
-        notice = dialect.body_of(parse_stored(entry.body)["event"])["metadata"][DISPLACED_FILES]
+        notice = dialect.body_of(parse_entry(entry)["event"])["metadata"][DISPLACED_FILES]
         names = [each["path"] for each in notice["paths"]] + [each["ref"] for each in notice["commits"]]
         text = f"{', '.join(names[:5])}{' and more' * (len(names) > 5)}; the task's metadata names their copies."
         yield notice, f"changes undone and not made again: {text}"
@@ -164,7 +164,7 @@ def describe(entry: Entry, runs: int = 0) -> str:
     if entry.body is None:
         return "(its content was dropped)"
     try:
-        body = parse_stored(entry.body)
+        body = parse_entry(entry)
         if entry.kind is Kind.CLAIMED:
             return _describe_claimed(body, runs)
         if entry.kind is Kind.BOUND:

@@ -14,9 +14,10 @@ from typing import Any, BinaryIO
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import refold
 from bridge.consensus.placement import MEMBERS
+from bridge.entries import parse_entry
 from bridge.errors import BridgeError
 from bridge.journal import REDACTED_LINE, Entry, Kind, Tip, from_line, genesis
-from bridge.jsontext import parse, parse_stored
+from bridge.jsontext import parse
 from bridge.lifecycle.envelope import verify_envelope
 from bridge.lifecycle.erasure import erased_by, is_erased, outline
 from bridge.lifecycle.handoff import Handoff
@@ -161,7 +162,7 @@ def _verify_erased(task: str, entries: Sequence[Entry], stored: Stored | None) -
 def _forced_change_warning(entries: Sequence[Entry]) -> str:
     """Returns a warning if a forced voter change may have lost committed entries, otherwise ""."""
     for entry in entries:
-        if entry.kind is Kind.VOTERS and (body := parse_stored(entry.body or b"{}")).get("forced"):
+        if entry.kind is Kind.VOTERS and (body := parse_entry(entry)).get("forced"):
             author = visible(str(body["forced"]))
             return (
                 f"entry {entry.seq} was forced by {author}: a majority was lost, so entries just before it may be "

@@ -356,8 +356,6 @@ class _Session:
             raise Refusal(500, "proxy_failed", str(error)) from None
         except UpstreamFailed as error:
             self._proxy.processes.note_closed(origin.port)
-            if not settings.confirms:
-                await self._caller.note_not_connected(settings.run, origin)
             raise Refusal(502, "proxy_not_connected", str(error)) from None
 
     async def _call(self, method: str, destination: Destination, envelope: Envelope, dialer: Dialer) -> None:

@@ -18,8 +18,9 @@ from bridge.calls.stored.ledger import (
 )
 from bridge.calls.stored.requests import StoredRequest, StoredRequests
 from bridge.calls.stored.storage import PRIVATE
+from bridge.entries import parse_entry
 from bridge.journal import Kind
-from bridge.jsontext import parse_stored, write
+from bridge.jsontext import write
 from bridge.lifecycle.push import Outbox, children_body
 from bridge.lifecycle.states import TRANSITIONS
 from bridge.steps.history import READ_KINDS, History
@@ -298,7 +299,7 @@ class CallJournal:
                 await self.committed()
                 async for entry in entries_of(self.store, run.task):
                     if entry.kind in READ_KINDS and entry.body is not None:
-                        body = {} if entry.kind in (Kind.INPUT, Kind.EVENT) else parse_stored(entry.body)
+                        body = {} if entry.kind in (Kind.INPUT, Kind.EVENT) else parse_entry(entry)
                         opened = body if "status" in body else self.opened(body)
                         history.apply(entry.seq, entry.kind, opened, entry.at)
                         requests.apply(entry.seq, body if entry.kind is Kind.CALL else {})
@@ -311,7 +312,7 @@ class CallJournal:
         starts = tuple(f'{{"phase":"{each}"'.encode() for each in phases) or b""
         async for entry in entries_of(self.store, self.run.task):
             if entry.kind is Kind.CALL and entry.body is not None and entry.body.startswith(starts):
-                yield entry.seq, self.opened(parse_stored(entry.body))
+                yield entry.seq, self.opened(parse_entry(entry))
 
     async def requests(self) -> StoredRequests:
         """Returns the task's stored requests.
@@ -350,7 +351,7 @@ class CallJournal:
         if not entries or entries[0].body is None:  # an earlier task can be erased during its rehearsal
             self.run.rehearsal.note_miss("its recordings have been deleted")
             raise CallRefused("not_recorded", "its recording has been deleted")
-        return self.opened(parse_stored(entries[0].body))
+        return self.opened(parse_entry(entries[0]))
 
     def opened(self, body: Json) -> Json:
         """Returns an entry's body with its encrypted members, or still with ``sealed`` if the key is missing."""

@@ -11,9 +11,10 @@ from typing import Protocol
 from bridge.a2a.reconciliation.narration import Said
 from bridge.calls.identity.keys import Effect
 from bridge.calls.stored.ledger import CallPhase
+from bridge.entries import parse_entry
 from bridge.forks.killed_runs import KilledJournal, Parsed
 from bridge.journal import CONTENT_BEGINS, TERMINAL, Kind
-from bridge.jsontext import parse_stored, write
+from bridge.jsontext import write
 from bridge.protection import review_of_repeats
 from bridge.resume import bookkeeping
 from bridge.resume.loops import CheckpointWriter, ModelCall, TaskLoops
@@ -92,7 +93,7 @@ class Resumes:
             if entry.kind in TERMINAL:
                 yield entry.seq, entry.kind, {}
             elif entry.kind in _READ and entry.body and not entry.body.startswith(CONTENT_BEGINS):
-                body = parse_stored(entry.body)
+                body = parse_entry(entry)
                 yield entry.seq, entry.kind, self._opened(body) if entry.kind is Kind.CALL else body
 
     async def _as_if_sent(self, task: str) -> AsyncIterator[Parsed]:
@@ -108,7 +109,7 @@ class Resumes:
     async def entry(self, task: str, position: int) -> Json:
         """Returns the body of a ``call`` entry, or {} if it has been erased."""
         entries = await self._store.entries(task, position - 1, 1)
-        return self._opened(parse_stored(entries[0].body)) if entries and entries[0].body else {}
+        return self._opened(parse_entry(entries[0])) if entries and entries[0].body else {}
 
     def _opened(self, body: Json) -> Json:
         with suppress(SecretUnreadable):

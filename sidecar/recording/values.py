@@ -7,8 +7,8 @@ import logging
 from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 
 from bridge.calls.identity.keys import Call
+from bridge.entries import parse_entry
 from bridge.journal import CONTENT_BEGINS, Kind
-from bridge.jsontext import parse_stored
 from bridge.steps.actions import Progress
 from bridge.steps.kinds.secret import ProcessSecrets, Replayed
 from bridge.steps.kinds.value import READ_KINDS, DrawnValues, Report
@@ -171,7 +171,7 @@ class ValueJournal:
         """Yields the entries that ``DrawnValues`` reads, without the members of calls that it does not need."""
         async for entry in entries_of(self._journal.store, self._run.task):
             if entry.kind in READ_KINDS and entry.body and not entry.body.startswith(CONTENT_BEGINS):
-                body = {} if entry.kind is Kind.EVENT and not has_secrets else parse_stored(entry.body)
+                body = {} if entry.kind is Kind.EVENT and not has_secrets else parse_entry(entry)
                 has_secrets |= "secret" in body
                 if "process" in body:
                     yield entry.seq, entry.kind, await self._journal.read(entry.seq) if "sealed" in body else body

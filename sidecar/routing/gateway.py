@@ -11,7 +11,8 @@ import secrets
 from contextlib import suppress
 from dataclasses import replace
 
-from bridge.jsontext import parse_stored, write
+from bridge.entries import parse_entry
+from bridge.jsontext import write
 from sidecar.config.keys import KeyRing
 from sidecar.errors import ConfigError, PeerUnavailable, RpcError, StoreUnavailable
 from sidecar.failpoints import reach
@@ -134,7 +135,7 @@ class RoutingRegistry(OwnerRegistry):
             if row is not None and row.voter.purged:
                 return False
             for first in await self._store.entries(task, 0, 1):
-                return first.body is not None and parse_stored(first.body).get("via") == body["via"]
+                return first.body is not None and parse_entry(first).get("via") == body["via"]
             if self._env.clock.monotonic() > deadline:
                 text = f"task {task}: the sidecar that was to run it does not answer, so the outcome is unknown"
                 raise StoreUnavailable(text, "repeat the same request later")

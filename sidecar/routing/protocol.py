@@ -170,7 +170,7 @@ class TicketChecker:
 # Addresses.
 #
 # A session's URL is its public one, which may lead to a load balancer. A sidecar that takes routed tasks appends
-# the address at which it listens as a fragment. Older releases ignore the fragment and announce none.
+# the address at which it listens as a fragment.
 #
 # Peers without a cluster secret share no key, and all run on one host. Each of them announces a random key too.
 

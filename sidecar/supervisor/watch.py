@@ -13,8 +13,9 @@ from time import time
 from typing import Final, NamedTuple
 
 from bridge.consensus.lease import Evidence
+from bridge.entries import parse_entry
 from bridge.journal import Draft, Kind
-from bridge.jsontext import parse_stored, write
+from bridge.jsontext import write
 from bridge.lifecycle.attempts import PLANNED
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import Work
@@ -207,7 +208,7 @@ def _death(worker: str, evidence: str) -> Json:
 def _orphan_reason(store: Store, work: Work) -> Json:
     """Returns why a handoff has no owner: the body of a last ``orphaned`` entry, else the last entry's kind."""
     (last,) = store.voter.read(work.handoff.task_id, work.handoff.tip.seq - 1)[:1]
-    details = parse_stored(last.body or b"{}")
+    details = parse_entry(last)
     return details if last.kind is Kind.ORPHANED else {"reason": str(last.kind)}
 
 

@@ -20,6 +20,7 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 
 from bridge.a2a.protocol.dialect import context_id_of, message_of, state_of
 from bridge.a2a.protocol.faults import ERRORS, A2AFault, name_of
+from bridge.entries import parse_entry
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.attempts import PLANNED, STOPPING
@@ -289,7 +290,7 @@ class TaskSpans:
 def _body(entry: Entry) -> Json:
     """Parses an entry's body, unless it may be large and no span needs it."""
     unused = entry.kind in TERMINAL and not (entry.body or b"").startswith(b'{"error":')
-    return {} if unused else parse_stored(entry.body or b"{}")
+    return {} if unused else parse_entry(entry)
 
 
 def _failure(entry: Entry, body: Json) -> str:

@@ -85,4 +85,4 @@ def test_the_simulator_uses_no_rule_that_the_product_lacks() -> None:
 
 
 def test_a_rule_without_a_caller_is_detected() -> None:
-    assert {"bridge.consensus.lapse.HeldOutput"} <= DEFINED.keys() - IN_PRODUCT
+    assert {"bridge.consensus.lease.renewal_due"} <= DEFINED.keys() - IN_PRODUCT

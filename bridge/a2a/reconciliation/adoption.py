@@ -80,8 +80,8 @@ def adopt_task(task_id: str, task: Json, endpoint: str) -> AdoptedTask:
 
 def adopted_from(handoff: Handoff) -> str:
     """Returns the agent's endpoint if the task was adopted and is still on its original run, else ""."""
-    bound, kind = handoff.bound or {}, handoff.dispatched.get("intent", {}).get("kind")
-    return bound.get("endpoint", "") if kind == ADOPTED_KIND and bound.get("task") == handoff.task_id else ""
+    bound, kind = handoff.binding, handoff.dispatched.get("intent", {}).get("kind")
+    return bound.endpoint if kind == ADOPTED_KIND and bound.task == handoff.task_id else ""
 
 
 def _is_complete_history(history: Sequence[Json]) -> bool:

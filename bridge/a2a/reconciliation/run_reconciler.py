@@ -194,7 +194,7 @@ class RunReconciler:
         """Spends the answer of the last ``Replay``; returns the members for its request's ``bound`` entry."""
         replay, self._statuses.replay = self._statuses.replay, None
         members = {} if replay is None else {"replayed": replay._asdict()}
-        self.shown.apply(Kind.BOUND, {"marks": True, **members})  # as journalled whenever a message is held
+        self.shown.apply(Kind.BOUND, members)
         return members
 
     def answer_sent(self) -> None:

@@ -24,8 +24,9 @@ from bridge.a2a.reconciliation.outcomes import Finish, Receipts, Reply, Show, St
 from bridge.a2a.task.artifact import Artifact
 from bridge.a2a.task.listing import is_withdrawn
 from bridge.a2a.task.statuses import is_bare, same_status
+from bridge.entries import parse_entry
 from bridge.journal import TERMINAL, Entry, Kind
-from bridge.jsontext import Json, parse_stored, write
+from bridge.jsontext import Json, write
 from bridge.lifecycle import answered
 from bridge.review import resolved_receipts
 
@@ -161,7 +162,7 @@ class ShownOutput:
         shown = cls()
         for entry in entries:
             if entry.body is not None:
-                shown.apply(entry.kind, parse_stored(entry.body))
+                shown.apply(entry.kind, parse_entry(entry))
         return shown
 
     def apply(self, kind: Kind, body: Json) -> None:
@@ -366,8 +367,6 @@ class ShownOutput:
                 pass
 
     def _bound(self, body: Json) -> None:
-        if not body.get("marks"):
-            self.stages = answered.under_older_owner(self.stages)
         if body.get("fresh"):
             self.begin_run()
         elif body.get("from_turn") and not self.from_turn:

@@ -12,8 +12,8 @@ from typing import Any
 from bridge.a2a.protocol.dialect import SUBMITTED, TERMINAL_KIND, TERMINAL_STATES
 from bridge.a2a.protocol.extension import BOUND_NOTICES
 from bridge.a2a.task.fold import TaskFold
+from bridge.entries import parse_entry
 from bridge.journal import REVIEWS, Entry, Kind
-from bridge.jsontext import parse_stored
 from bridge.lifecycle import answered
 from bridge.lifecycle.chosen_ids import public_id
 
@@ -78,5 +78,5 @@ def refold(entries: Iterable[Entry], fold: TaskFold | None = None) -> TaskFold:
     fold = fold or TaskFold()
     for entry in entries:
         if entry.body is not None and entry.kind in FOLDED:
-            fold = advance(fold, entry.kind, parse_stored(entry.body))
+            fold = advance(fold, entry.kind, parse_entry(entry))
     return fold

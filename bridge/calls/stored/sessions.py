@@ -13,8 +13,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from bridge.calls.stored.ledger import STORED_SESSION, CallPhase
+from bridge.entries import parse_entry
 from bridge.journal import Entry, Kind
-from bridge.jsontext import Json, parse_stored
+from bridge.jsontext import Json
 from bridge.review import DONE
 
 FORKED: Final = "holds the turn of the task that this one is a fork of"
@@ -34,7 +35,7 @@ def valid_marks(entries: Iterable[Entry]) -> list[Json]:
     """Returns the bodies of the ``mark`` entries since an operator last accepted the sessions as they were."""
     marks: list[Json] = []
     for entry in filter(is_read, entries):
-        body = parse_stored(entry.body or b"")
+        body = parse_entry(entry)
         if entry.kind is Kind.CALL:
             marks.append(body)
         elif any((each["step"], each["phase"]) == (STORED_SESSION, DONE) for each in body.get("effects") or ()):

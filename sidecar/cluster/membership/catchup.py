@@ -138,7 +138,7 @@ class CatchUp:
 def _ignore_unavailable(link: PeerLink) -> Iterator[None]:
     try:
         yield
-    except PeerUnavailable as error:  # the peer may run an older version; a reconnect starts a new round
+    except PeerUnavailable as error:  # a reconnect starts a new round
         log.debug("could not ask the peer at %s for entries that this host lacks: %s", link.url, error)
 
 

@@ -220,8 +220,8 @@ class NotificationPublisher:
 # -----------------------------------------------------------------------------------------------------------------
 # A non-voter's subscriptions to change notifications, one at each connected voter.
 #
-# A voter of an older version sends none and is polled instead. A subscription starts by reporting every topic, so
-# no change is lost between a poll and the subscription. The other end is ``NotificationPublisher``.
+# A voter without a subscription is polled instead. A subscription starts by reporting every topic, so no change is
+# lost between a poll and the subscription. The other end is ``NotificationPublisher``.
 
 
 class NotificationSubscriber:

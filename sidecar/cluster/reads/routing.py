@@ -575,7 +575,7 @@ class RemoteReads:
         try:
             # Every participant must reply, because each counts a distinct share.
             counted = await self.every("the list", lambda peer: peer.count(request), missing=0, voters=at)
-        except StoreUnavailable:  # older versions cannot count; the caller falls back to the page's total
+        except StoreUnavailable:  # the caller falls back to the page's total
             return 0
         if reads is not None:
             counted[self._own_voter] = await count(reads, request, self._own_voter)

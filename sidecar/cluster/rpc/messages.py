@@ -225,8 +225,7 @@ class ReportedSession(NamedTuple):
         card: the session's card.
         age_ms: time since that host last heard from it.
         released: it has released its lease.
-        refused: its address refuses connections, and that counts as proof of its end. Older versions omit this
-            field.
+        refused: its address refuses connections, and that counts as proof of its end.
     """
 
     card: SessionCard
@@ -249,7 +248,7 @@ def _card(row: SessionRow) -> SessionCard:
 
 
 SESSION_REPORTS = list_of(
-    struct(ReportedSession, card=CARD, age_ms=UInt63, released=bool, refused=(bool, False)), SESSIONS_MAX
+    struct(ReportedSession, card=CARD, age_ms=UInt63, released=bool, refused=bool), SESSIONS_MAX
 )
 
 

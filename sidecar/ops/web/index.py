@@ -234,7 +234,6 @@ class TaskIndex:
             "calls": sum(row.calls_saved for row in recent.rows),
             "model_calls": sum(row.model_calls_saved for row in recent.rows),
             "tokens": sum(row.tokens_saved for row in recent.rows),
-            # An older peer sends no costs.
             "spent": Cost.total(row.spent or Cost(unknown=1) for row in recent.rows),
             "saved": Cost.total(row.saved or Cost(unknown=row.model_calls_saved) for row in recent.rows),
             "partial": [name for name, is_partial in limits.items() if is_partial],

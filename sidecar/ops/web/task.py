@@ -17,10 +17,11 @@ import orjson
 from bridge.a2a.task.journal_fold import FOLDED, message_of, refold
 from bridge.calls.log import CallLog
 from bridge.calls.stored.ledger import CallLedger, step_of
+from bridge.entries import parse_entry
 from bridge.forks.copies import possible_forks
 from bridge.forks.retries import RETRY
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored, write
+from bridge.jsontext import write
 from bridge.lifecycle.deadletter import settled_by
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
@@ -75,9 +76,9 @@ def _conversation_of(entries: Sequence[Entry]) -> tuple[list[Turn], str]:
         for name, value in _IDS.findall(entry.body):
             first.setdefault((name.decode(), orjson.loads(value)), entry)
         if entry.kind is Kind.DISPATCHED:
-            messages.append(message_of(parse_stored(entry.body)))
+            messages.append(message_of(parse_entry(entry)))
         elif entry.kind in (Kind.INPUT, Kind.REPLY):
-            body = parse_stored(entry.body)
+            body = parse_entry(entry)
             messages.append((body.get("event") or body).get("message"))
     task = refold(entries).task() or {}
     status = task.get("status", {})
@@ -135,7 +136,7 @@ class TaskRecord:
         self.refusal = ""  # likewise
         self.late_uses: dict[str, int] = {}  # likewise
         with suppress(*UNREADABLE):
-            self.dispatched = dict(parse_stored(entries[0].body or b"{}"))
+            self.dispatched = dict(parse_entry(entries[0]))
         self.row = Row.from_entries(
             verdict.task, entries[-1].seq if entries else 0, entries, self.history, worker=self.history.is_worker
         )
@@ -172,9 +173,7 @@ class TaskRecord:
         if any(each.kind is Kind.COMPLETED for each in self.entries):
             yield "", _pretty(evidence.result_of(self.entries))
             return
-        steps = (
-            parse_stored(each.body) for each in reversed(self.entries) if each.kind is Kind.STEP and each.body
-        )
+        steps = (parse_entry(each) for each in reversed(self.entries) if each.kind is Kind.STEP and each.body)
         yield from islice((("last checkpoint", _pretty(each["state"])) for each in steps if "state" in each), 1)
 
     @cached_property
@@ -209,7 +208,7 @@ class TaskRecord:
             ledger, parent = CallLedger(), self.dispatched.get("parent")
             for entry in self.entries:
                 if entry.kind is Kind.CALL and entry.body is not None:
-                    ledger.apply(parse_stored(entry.body))
+                    ledger.apply(parse_entry(entry))
             found = [("Parent", parent["task"], step_of(parent["call"]))] if isinstance(parent, dict) else []
             if fork := self.dispatched.get("fork"):
                 heading = "Retry of" if RETRY in fork else "Fork of"

@@ -152,9 +152,9 @@ class SecondRunners:
         with suppress(FormatNewer):
             async for entry in entries_of(self._store, task):
                 handoff.apply(entry, trusted=True)
-        bound = handoff.bound or {}
-        is_elsewhere = handoff.state is State.RUNNING and bound.get("endpoint") != self._agent.endpoint
-        is_first_here = handoff.attempts == 1 and bound.get("process") == process.id
+        bound = handoff.binding
+        is_elsewhere = handoff.state is State.RUNNING and bound.endpoint != self._agent.endpoint
+        is_first_here = handoff.attempts == 1 and bound.process == process.id
         return handoff.calls is not None and not (is_elsewhere or is_first_here)
 
     def _run_of(self, task: str) -> Run | None:

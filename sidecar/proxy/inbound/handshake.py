@@ -80,7 +80,6 @@ class Handshake(msgspec.Struct, frozen=True):
         run: the token of the run that connects, or "".
         a2a: the first request is one for an A2A agent.
         timeout: the seconds for which the client would wait for its connection.
-        confirms: the hook reports whether the client fails after a 502. That of release 0.4.0 does not.
         http2: the client would have spoken HTTP/2 to the server.
         addresses: those that the client's own resolver has given for the server.
     """
@@ -90,7 +89,6 @@ class Handshake(msgspec.Struct, frozen=True):
     run: str = ""
     a2a: bool = False
     timeout: Annotated[float, msgspec.Meta(ge=0)] | None = None
-    confirms: bool = False
     http2: bool = False
     addresses: tuple[str, ...] = ()
 

@@ -192,4 +192,4 @@ def _start(pattern: str) -> str:
 
 
 def _is_named(journal: OwnedJournal) -> bool:
-    return bool((journal.handoff.bound or {}).get("task"))
+    return bool(journal.handoff.binding.task)

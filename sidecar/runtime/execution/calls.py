@@ -80,8 +80,8 @@ class RequestBuilder:
     def relay(self, viewer: ViewBuilder, *, rerun: bool = False) -> Relay:
         """Returns a relay for the existing run or, with ``rerun``, for a new run from the last checkpoint."""
         handoff = self._journal.handoff
-        bound = handoff.bound or {}
-        known = ("", "") if rerun else (bound.get("task", ""), bound.get("context", ""))
+        bound = handoff.binding
+        known = ("", "") if rerun else (bound.task, bound.context)
         ids = IdMap(public_id(handoff.task_id), viewer.context_id, *known)
         ids.renamed = {} if rerun else self._renamed()
         seed = self._initial_task(viewer)

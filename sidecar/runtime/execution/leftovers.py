@@ -32,7 +32,7 @@ class Leftovers:
     def note(self, run: Run, *, was_sent_here: bool) -> None:
         """Notes a run that is no longer followed. With ``was_sent_here``, this process was sent its message."""
         process, handoff = self._agent.process, self._journal.handoff
-        is_accepted = (handoff.bound or {}).get("process") == process.id
+        is_accepted = handoff.binding.process == process.id
         if run.was_turned_away or not (process.id and (is_accepted or (was_sent_here and run.steps is not None))):
             return
         if handoff.terminal is None:

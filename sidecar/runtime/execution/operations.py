@@ -202,7 +202,7 @@ class AgentOperations:
         """Continues a waiting task where the agent has run it again for a later one."""
         process, ids = self._agent.process, self.relay.ids
         rehearsed = process.rehearsed.get(self._journal.task_id)
-        if rehearsed and process.id and (self._journal.handoff.bound or {}).get("process") != process.id:
+        if rehearsed and process.id and self._journal.handoff.binding.process != process.id:
             ids.agent_task, ids.agent_context = rehearsed
 
     async def _look_up_references(self) -> None:

@@ -16,8 +16,8 @@ from bridge.a2a.reconciliation.run_reconciler import RunReconciler
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import advance
+from bridge.entries import parse_entry
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored
 from bridge.lifecycle.states import GIVEN_UP
 from sidecar.errors import StoreError
 from sidecar.ports import EntryReader, ReplicaCache
@@ -179,7 +179,7 @@ class TaskOutput:
 def _apply(entries: list[Entry], fold: TaskFold, shown: ShownOutput) -> TaskFold:
     for entry in entries:
         if entry.body is not None and entry.kind is not Kind.CALL:
-            body = parse_stored(entry.body)  # once, so that both share its strings
+            body = parse_entry(entry)  # once, so that both share its strings
             fold = advance(fold, entry.kind, body)
             shown.apply(entry.kind, body)
     return fold

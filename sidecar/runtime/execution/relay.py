@@ -541,7 +541,7 @@ class Relay:
         if self.run.shown.from_turn:
             body["from_turn"] = True
         if self.journal.handoff.forwards or self.run.shown.stages:
-            body["marks"] = True
+            body["marks"] = True  # without it, release 0.6.0 counts held messages as sent
         if self.splices:
             body["splices"] = self.splices
         return Draft(Kind.BOUND, write(body | self._observed | (more or {}) | self._notices.of_run))

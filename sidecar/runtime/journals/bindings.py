@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from bridge.entries import Bound, parse_entry
 from bridge.journal import Kind
-from bridge.jsontext import parse_stored
 from bridge.lifecycle.handoff import Handoff
 from sidecar.ports import EntryReader
 from sidecar.records import Json
@@ -66,9 +66,9 @@ class BindingCache:
             return cached
         found = Binding()
         async for entries in read_pages(self._store, task):
-            bound = ((each.body, each.at) for each in reversed(entries) if each.kind is Kind.BOUND and each.body)
+            bound = (entry for entry in reversed(entries) if entry.kind is Kind.BOUND and entry.body)
             if (last := next(bound, None)) is not None:
-                found = binding_of(parse_stored(last[0]), last[1])
+                found = binding_of(parse_entry(last), last.at)
         if ended:
             self._ended[task] = found
         return found
@@ -81,7 +81,7 @@ async def was_bound(store: EntryReader, task: str, agent_task: str) -> bool:
         StoreError: its journal cannot be read.
     """
     async for entries in read_pages(store, task):
-        bound = (parse_stored(each.body) for each in entries if each.kind is Kind.BOUND and each.body)
+        bound = (parse_entry(each) for each in entries if each.kind is Kind.BOUND and each.body)
         if any(binding_of(each).task == agent_task for each in bound):
             return True
     return False
@@ -90,5 +90,5 @@ async def was_bound(store: EntryReader, task: str, agent_task: str) -> bool:
 def binding_of(bound: Json, at: int = 0) -> Binding:
     """Returns the binding in the body of a ``bound`` entry."""
     forgotten = bound.get("forgotten", {}).get("reason", "")
-    endpoint, task, context, process = (bound.get(each, "") for each in ("endpoint", "task", "context", "process"))
+    endpoint, task, context, process = Bound.of(bound)
     return Binding(endpoint, task, context, at, forgotten, process, bound.get("splices", {}))

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from bridge.a2a.protocol.faults import A2AFault
+from bridge.entries import parse_entry
 from bridge.journal import Entry, Kind
 from bridge.jsontext import parse_stored
 from bridge.lifecycle.handoff import Handoff, attempts_delta
@@ -103,7 +104,7 @@ def loss_reasons(entries: Iterable[Entry]) -> list[str]:
     for entry in entries:
         if entry.body is None or entry.kind not in (Kind.BOUND, Kind.ORPHANED):
             continue
-        body = parse_stored(entry.body)
+        body = parse_entry(entry)
         begun = attempts_delta(entry.kind, body)
         if begun > 0:
             found.append("")

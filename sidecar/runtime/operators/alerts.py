@@ -14,9 +14,10 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import Protocol
 
+from bridge.entries import parse_entry
 from bridge.errors import BridgeError
 from bridge.journal import Entry
-from bridge.jsontext import parse, parse_stored, write
+from bridge.jsontext import parse, write
 from bridge.lifecycle.alerts import chat_message
 from sidecar.errors import StoreError
 from sidecar.failpoints import reach
@@ -108,7 +109,7 @@ class ReviewMonitor:
             reason = "unknown"
             with suppress(StoreError, BridgeError):
                 if (entry := await _entry(self._store, each)) is not None:
-                    reason = str(parse_stored(entry.body or b"{}").get("reason"))
+                    reason = str(parse_entry(entry).get("reason"))
             template = "task %s: still needs review: %s; see dhp-sidecar review show %s"
             extra = {"task": each.task, "fence": 0}
             log.warning(template, each.task, visible(reason), each.task[:8], extra=extra)

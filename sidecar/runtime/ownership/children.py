@@ -9,8 +9,8 @@ import asyncio
 import logging
 
 from bridge.calls.services.children import OpenChildren
+from bridge.entries import parse_entry
 from bridge.journal import Kind
-from bridge.jsontext import parse_stored
 from sidecar.ports import CHILD_NOT_FOUND, EntryReader, PushSender
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import entries_of
@@ -47,7 +47,7 @@ class RemoteChildren:
         children = OpenChildren()
         async for entry in entries_of(self._store, task):
             if entry.kind is Kind.CALL and entry.body:
-                children.apply(parse_stored(entry.body))
+                children.apply(parse_entry(entry))
         return children.to_cancel()
 
     async def _cancel(self, parent: str, fence: int, address: str, child: str) -> None:

@@ -11,8 +11,9 @@ from functools import partial
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, COMPLETED, FAILED
 from bridge.a2a.protocol.faults import A2AFault
+from bridge.entries import parse_entry
 from bridge.journal import Draft, Kind
-from bridge.jsontext import parse_stored, write
+from bridge.jsontext import write
 from bridge.lifecycle import answered
 from bridge.lifecycle.recovery import Decision
 from bridge.lifecycle.states import State
@@ -67,7 +68,7 @@ async def input_position(store: EntryReader, task: str, message_id: str, digest:
     found = 0
     async for entry in entries_of(store, task):
         if entry.kind is Kind.INPUT and entry.body:
-            body = parse_stored(entry.body)
+            body = parse_entry(entry)
             if (body["id"], body.get("digest")) == (message_id, digest):
                 found = entry.seq
     return found
@@ -89,7 +90,7 @@ async def input_was_refused(
     async for entry in entries_of(store, row.task_id):
         if entry.kind not in (Kind.INPUT, Kind.ANSWERED, Kind.REPLY) or not entry.body:
             continue
-        body = parse_stored(entry.body)
+        body = parse_entry(entry)
         if entry.kind is Kind.INPUT and body["id"] == message_id:
             positions.append(entry.seq)
         elif (
@@ -166,7 +167,7 @@ class Owner:
     @property
     def has_unnamed_run(self) -> bool:
         """Whether the agent may have a run whose id is not committed, so that no other owner could find it."""
-        is_named = bool((self.journal.handoff.bound or {}).get("task")) and not self.journal.awaits(Kind.BOUND)
+        is_named = bool(self.journal.handoff.binding.task) and not self.journal.awaits(Kind.BOUND)
         return self._driver.phase in _SENDING and not is_named
 
     @property

@@ -18,8 +18,9 @@ from bridge.a2a.protocol.dialect import COMPLETED, INPUT_REQUIRED, WORKING
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import FOLDED, advance, message_of, submitted_event
+from bridge.entries import parse_entry
 from bridge.journal import Draft, Entry, Fence, Kind, Tip, unloaded
-from bridge.jsontext import parse_stored, write
+from bridge.jsontext import write
 from bridge.lifecycle import answered
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import queue_entries
@@ -171,7 +172,7 @@ class OwnerRegistry:
         Raises:
             StoreError: the journal may be incomplete.
         """
-        viewer = self._new_viewer(fold, Caller.of(parse_stored(opening[0].body)), context)
+        viewer = self._new_viewer(fold, Caller.of(parse_entry(opening[0])), context)
         async with self._one_at_a_time(task):
             created = await self._claimer.begin_journal(task, opening, viewer.current_row)
             if created is None:
@@ -180,7 +181,7 @@ class OwnerRegistry:
             owner = self._install(created.handoff, created.entries, ShownOutput(), viewer)
             for draft in rest:  # without an await, so that no sweep finds the owner idle before the last one
                 if draft.kind in FOLDED:
-                    advance(fold, draft.kind, parse_stored(draft.body))
+                    advance(fold, draft.kind, parse_entry(draft))
                 owner.write([draft])
             is_written = await owner.journal.written()
             self._remove(task, owner)

@@ -19,6 +19,7 @@ from typing import Any, Protocol
 from bridge.a2a.protocol.dialect import FAILED, context_id_of
 from bridge.calls.services.children import depth_of
 from bridge.consensus.lease import Evidence
+from bridge.entries import parse_entry
 from bridge.journal import Entry, Kind, Tip
 from bridge.jsontext import parse_stored
 from bridge.lifecycle import answered
@@ -306,7 +307,7 @@ def _intended_owner(entries: Sequence[Entry]) -> str:
         if entry.kind is Kind.CLAIMED:
             return ""
         if entry.kind is Kind.ORPHANED and entry.body is not None:
-            return str(parse_stored(entry.body).get("to") or "")
+            return str(parse_entry(entry).get("to") or "")
     return ""
 
 

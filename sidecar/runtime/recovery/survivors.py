@@ -152,8 +152,8 @@ class Survivors:
         async for entry in entries_of(self._store, row.task):
             attempts = handoff.attempts
             handoff.apply(entry, trusted=True)
-            if entry.kind is Kind.BOUND and (handoff.bound or {}).get("endpoint") == self._agent.endpoint:
-                found = _Survivor(handoff, (handoff.bound or {})["task"], entry.fence, entry.at)
+            if entry.kind is Kind.BOUND and handoff.binding.endpoint == self._agent.endpoint:
+                found = _Survivor(handoff, handoff.binding.task, entry.fence, entry.at)
             elif handoff.attempts < attempts and found is not None and found.fence == entry.fence:
                 found = None  # it was never sent
         if handoff.dispatched.get("group") != self._lease.group or handoff.terminal is not None:

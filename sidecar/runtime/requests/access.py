@@ -29,8 +29,8 @@ from bridge.a2a.auth.access import (
 )
 from bridge.a2a.auth.credentials import Credentials, digest, required_by, with_broken_signatures
 from bridge.a2a.protocol.faults import ERRORS
+from bridge.entries import parse_entry
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored
 from bridge.lifecycle import answered
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import TRANSITIONS
@@ -152,7 +152,7 @@ class TaskOwners:
 
     def _apply(self, access: TaskAccess, entry: Entry) -> TaskAccess:
         if entry.kind in FOLDED and entry.body is not None:
-            access = self._advance(access, entry.kind, parse_stored(entry.body))
+            access = self._advance(access, entry.kind, parse_entry(entry))
         state = TRANSITIONS[access.state].get(entry.kind, access.state)
         return access if state is access.state else replace(access, state=state)
 

@@ -17,9 +17,10 @@ from bridge.a2a.reconciliation.adoption import AdoptedTask, adopt_task
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import FOLDED, advance
 from bridge.consensus.placement import MEMBERS
+from bridge.entries import parse_entry
 from bridge.errors import BridgeError
 from bridge.journal import Draft, Kind
-from bridge.jsontext import parse_stored, write
+from bridge.jsontext import write
 from bridge.lifecycle import answered
 from bridge.lifecycle.chosen_ids import as_uuid, public_id
 from bridge.lifecycle.envelope import MessageKey, handoff_id, intent_of_adopted, key_hash
@@ -210,5 +211,5 @@ def _fold_drafts(drafts: Sequence[Draft]) -> TaskFold:
     fold = TaskFold()
     for draft in drafts:
         if draft.kind in FOLDED:
-            fold = advance(fold, draft.kind, parse_stored(draft.body))
+            fold = advance(fold, draft.kind, parse_entry(draft))
     return fold

@@ -19,8 +19,8 @@ from bridge.a2a.protocol.dialect import TERMINAL_STATES
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.a2a.turns.resume import PROBED
 from bridge.calls.services.children import CHILD_HIDDEN, Parent, parse_child_alias
+from bridge.entries import parse_entry
 from bridge.journal import Kind
-from bridge.jsontext import parse_stored
 from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.envelope import (
     MessageKey,
@@ -231,13 +231,13 @@ class Intake:
         if Parent.of(call.headers) is None or is_random_uuid(message_id):
             return found
         async for entry in entries_of(self._store, task):
-            if entry.kind is Kind.INPUT and entry.body and (body := parse_stored(entry.body))["id"] == message_id:
+            if entry.kind is Kind.INPUT and entry.body and (body := parse_entry(entry))["id"] == message_id:
                 found[len(found)] = Parent.of(self._credentials.stored_headers(body) or {})
         return found
 
     async def _is_child(self, task: str, parent: Parent) -> bool:
         entries = await self._store.entries(task, 0, 1)
-        return bool(entries) and parent.began_task(parse_stored(entries[0].body or b"{}"))
+        return bool(entries) and parent.began_task(parse_entry(entries[0]))
 
     async def child_task(self, task_id: str, caller: Caller) -> str:
         """Returns the id of the task that a ``child_alias`` names. Any other id is returned as it is."""

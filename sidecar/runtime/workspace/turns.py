@@ -14,7 +14,7 @@ from pathlib import Path
 from bridge.a2a.protocol.dialect import ENDS_STREAM, TERMINAL_STATES, state_of
 from bridge.a2a.task.journal_fold import message_of
 from bridge.admission import has_log_name
-from bridge.jsontext import parse_stored
+from bridge.entries import parse_entry
 from bridge.lifecycle.states import State
 from bridge.review import DONE
 from bridge.workspace import content, git, ignored
@@ -552,7 +552,7 @@ class TaskWorkspace:
         """Copies a turn's first snapshot from the task that its message began before it was redirected."""
         turn, other = self._journal.history.unsaved_turn, files.marker.task
         first = await self._store.entries(other, 0, 1) if turn and other else ()
-        if not first or (message_of(parse_stored(first[0].body or b"{}")) or {}).get("messageId") != turn:
+        if not first or (message_of(parse_entry(first[0])) or {}).get("messageId") != turn:
             return False
         source = await read_history(self._store, other)
         if not (starts := source.starts(FIRST_TURN)):

@@ -9,10 +9,10 @@ from functools import cache
 
 from bridge.advice import quoted
 from bridge.calls.stored.ledger import CallPhase, step_of
+from bridge.entries import parse_entry
 from bridge.errors import BridgeError
 from bridge.forks.secrets import StandIns
 from bridge.journal import Entry, Kind, to_line
-from bridge.jsontext import parse_stored
 from bridge.lifecycle.erasure import is_erased
 from sidecar import hook
 from sidecar.config import Config
@@ -87,8 +87,8 @@ def run(
 
 def _is_of_earlier_release(entries: Sequence[Entry]) -> bool:
     """Whether a hook has watched the task before 0.5.0 brought the system check. It is exported as it was then."""
-    accepted = parse_stored(entries[0].body or b"{}").get("accepted") or {}
-    members = {name for entry in entries if entry.kind is Kind.BOUND for name in parse_stored(entry.body or b"{}")}
+    accepted = parse_entry(entries[0]).get("accepted") or {}
+    members = {name for entry in entries if entry.kind is Kind.BOUND for name in parse_entry(entry)}
     return "format" not in accepted and "hooked" in members and "checked" not in members
 
 
@@ -144,7 +144,7 @@ def _redacted(
 
 def _warn_of_key(config: Config, entries: Iterable[Entry], *, is_redacted: bool) -> None:
     """Says if a test of these entries needs the sidecar's key, and how to give it."""
-    bodies = (parse_stored(each.body) for each in entries if each.kind is Kind.CALL and each.body)
+    bodies = (parse_entry(each) for each in entries if each.kind is Kind.CALL and each.body)
     answers = (each for each in bodies if each.get("phase") == CallPhase.ANSWER or HIDES_REPLY in each)
     hidden = (each for each in answers if "sealed" in each and {"text", "base64"}.isdisjoint(each))
     steps = {step_of(each["call"]) if each.get("call") else "a Redis read": each["sealed"] for each in hidden}

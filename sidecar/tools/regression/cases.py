@@ -13,6 +13,7 @@ from bridge.a2a.cards.source import split
 from bridge.a2a.protocol.dialect import ENDS_STREAM, context_id_of
 from bridge.a2a.turns.repeats import TaskRecord
 from bridge.a2a.turns.shared_history import PREFIX, Served
+from bridge.entries import parse_entry
 from bridge.forks.copies import Original
 from bridge.journal import Entry, Kind
 from bridge.jsontext import Json, parse_stored
@@ -92,13 +93,13 @@ def cases_of(source: str, config: Config) -> list[Case]:
 
 def card_path(reader: JournalReader, dispatched: Entry) -> str:
     """Returns the path of the card of a task's agent, or "" if none is stored."""
-    card = reader.value(group_card_key(parse_stored(dispatched.body or b"{}").get("group", "")))
+    card = reader.value(group_card_key(parse_entry(dispatched).get("group", "")))
     return split(parse_stored(card.encode()))[1].path if card else ""
 
 
 def mcp_lists(reader: JournalReader, task: str, entries: Sequence[Entry]) -> Json:
     """Returns the lists that a task's agent got from MCP servers outside its tasks."""
-    endpoint = (Handoff.fold(task, entries).bound or {}).get("endpoint", "")
+    endpoint = Handoff.fold(task, entries).binding.endpoint
     return parse_stored((reader.value(lists_key(endpoint)) or "{}").encode())
 
 

@@ -193,7 +193,7 @@ def _difference_at_end(case: Case, comparison: Comparison, fork: Handoff, entrie
     if fork.review is not None:
         reasons = [each["call"] for each in fork.review.get("effects") or () if "call" in each]
         return [f"the run would need a review ({fork.review['reason']})", *(f"  {each}" for each in reasons)]
-    new_name, old_name = ((each.bound or {}).get("task") for each in (fork, case.handoff))
+    new_name, old_name = (each.binding.task for each in (fork, case.handoff))
     if new_name and old_name and len(new_name) > 8:
         comparison.tolerance.renamed[new_name] = old_name
     wanted = result_of(case.entries)

@@ -15,8 +15,9 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from bridge.consensus.quorum import Append, Refusal, Refused
+from bridge.entries import parse_entry
 from bridge.journal import Draft, Entry, Kind, chain
-from bridge.jsontext import parse_stored, write
+from bridge.jsontext import write
 from bridge.lifecycle.budget import CAPS
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
@@ -426,7 +427,7 @@ class OwnedHandoff:
         for entry, body in zip(append.entries, bodies, strict=True):
             self.work.apply(entry, body, trusted=True)
         if (last := append.entries[-1]).kind in _RELINQUISHING_KINDS:
-            self.end_reason = parse_stored(last.body or b"")["reason"]
+            self.end_reason = parse_entry(last)["reason"]
         elif self.work.handoff.terminal is not None:
             self.on_upkeep_due()
 

@@ -13,8 +13,8 @@ from copy import deepcopy
 from functools import partial
 from typing import Final
 
+from bridge.entries import parse_entry
 from bridge.journal import Entry
-from bridge.jsontext import parse_stored
 from bridge.lifecycle.work import Work
 from bridge.transport.envelope import envelope_of
 from bridge.transport.records import Header, Journaled, entry_record, header
@@ -88,4 +88,4 @@ def _records(voter: Voter, task: str, after: int) -> Iterator[Journaled]:
 
 
 def _outcome(entries: Sequence[Entry]) -> tuple[str, object]:
-    return entries[0].prev, parse_stored(entries[-1].body or b"{}").get("result")
+    return entries[0].prev, parse_entry(entries[-1]).get("result")

@@ -59,9 +59,9 @@ def test_a_client_may_use_a_tag_as_its_message_id(tag):
 
 @pytest.mark.parametrize(
     ("binding", "stages"),
-    [({"marks": True}, ["held", "settled"]), ({}, ["sent", "settled"]), ({"fresh": True}, [])],
+    [({"marks": True}, ["held", "settled"]), ({"fresh": True}, [])],
 )
-def test_a_message_stays_held_only_in_its_run_and_under_an_owner_that_marks(binding, stages):
+def test_a_message_stays_held_only_in_its_run(binding, stages):
     marks = [(Kind.ANSWERED, answered.encode(answered.Forwarding(each, each))) for each in ("held", "settled")]
     handoff = Handoff.fold(TASK, journal(Kind.DISPATCHED, Kind.CLAIMED, *marks, (Kind.BOUND, binding)))
     assert [*handoff.forwards.values()] == stages
@@ -80,7 +80,6 @@ CHECKPOINTS = {
     "sent between two": ([STEP, SENT, STEP], 0),
     "held across two": ([STEP, (Kind.ANSWERED, {"messageId": "late"}), STEP], 1),
     "held across a reattachment": ([(Kind.BOUND, {"marks": True}), STEP], 1),
-    "sent by an older release": ([(Kind.BOUND, {}), STEP], 0),
     "an equal message is held": ([SENT, INPUT, HELD, STEP], 1),
 }
 
@@ -111,7 +110,6 @@ DOUBTS = {
     "a response after it": ([SENT, STEP, SETTLED], True),
     "a response before the next": ([SENT, STEP, SETTLED, STEP], True),
     "sent after it": ([STEP, SENT], False),
-    "sent by an older release": ([(Kind.BOUND, {}), STEP], True),
     "refused": ([SENT, STEP, REFUSED], False),
     "of an earlier turn": ([SENT, STEP, QUESTION], False),
 }

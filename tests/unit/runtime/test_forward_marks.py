@@ -18,7 +18,6 @@ REFUSED = (Kind.ANSWERED, answered.encode(answered.InputRefused("m", 4, {"code":
 
 JOURNALS = {
     "a reattachment": ([INPUT, HELD, (Kind.BOUND, {"marks": True})], [BODY], ["held"]),
-    "an older release's reattachment": ([INPUT, HELD, (Kind.BOUND, {})], [BODY], ["sent"]),
     "a new run": ([INPUT, SENT, (Kind.BOUND, {"fresh": True})], [BODY], []),
     "a question": ([INPUT, HELD, Kind.SUSPENDED], [], []),
     "a refusal": ([INPUT, HELD, REFUSED], [], []),

@@ -7,13 +7,8 @@ its Service remembers that. values.yaml has no default, because Helm would give 
   {{- if not .Values.agent.attach }}agent.attach is false{{ end -}}
 {{- else -}}
   {{- $service := lookup "v1" "Service" .Release.Namespace (include "dhp.name" .) -}}
-  {{- $isOldImage := regexMatch `^v?0\.([1-3]\.\d+|4\.0)\b` (toString .Values.image.tag) -}}
   {{- if dig "metadata" "annotations" "dhp-sidecar/attached" "" $service -}}
-    {{- if $isOldImage -}}
-      {{- fail (printf "this release's agent attaches, but image.tag %s is too old for that: set agent.attach=false, or true if the image is newer than its tag" .Values.image.tag) -}}
-    {{- end -}}
-  {{- else if $isOldImage -}}
-    that needs a newer image.tag than {{ .Values.image.tag }}
+    {{- /* It attaches already. */ -}}
   {{- else if or $service .Release.IsUpgrade -}}
     an upgrade does not turn that on
   {{- else if include "dhp.hasOption" (list . "RECORD|RECORD_+(ROUTES|HOSTS|DISABLED)|NO_RECORD|CONFIG|ATTACH") -}}

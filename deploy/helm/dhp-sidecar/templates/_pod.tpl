@@ -99,8 +99,8 @@ lifecycle:
   preStop:
     exec:
       {{- if int (include "dhp.voterWaitSeconds" .) }}
-      {{- /* A parallel StatefulSet stops the next pod although another is down. An image of 0.2.0 lacks the flag. */}}
-      command: [sh, -c, dhp-sidecar drain --linger 5 --keep-majority || dhp-sidecar drain --linger 5]
+      {{- /* A parallel StatefulSet stops the next pod although another is down. */}}
+      command: [dhp-sidecar, drain, --linger, "5", --keep-majority]
       {{- else }}
       command: [dhp-sidecar, drain, --linger, "5"]
       {{- end }}

@@ -174,7 +174,7 @@ function headOn(socket) {
 async function open(server, trust, run, onSocket) {
   const { via, a2a, http2, addresses } = server;
   run?.noteCall();
-  const settings = { tls: trust?.settings, proxy: via, run: run?.token, a2a, http2, addresses, confirms: true };
+  const settings = { tls: trust?.settings, proxy: via, run: run?.token, a2a, http2, addresses };
   const headers = {
     Host: authorityOf(server),
     'DHP-Connect': Buffer.from(JSON.stringify(settings)).toString('base64url'),

@@ -14,7 +14,8 @@ from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import advance
 from bridge.journal import Draft, Fence, Kind, chain, genesis
 from bridge.jsontext import write
-from bridge.lifecycle.handoff import GRANT, Handoff
+from bridge.lifecycle.answered import GRANT
+from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 
 NONE = Credentials()

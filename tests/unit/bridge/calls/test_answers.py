@@ -306,7 +306,7 @@ def test_every_event_of_a_json_rpc_stream_gets_the_new_id():
         {"id": 1, "error": "\ud83d"}
     )
     assert with_ids(Api.HTTP, [1], [2], SSE, stream) == (
-        b': hi\r\n\r\nid: 5\ndata: {"id":2,"result":1}\r\n\r\ndata: {"id": 2, "error": "\\ud83d"}\n\n'
+        b': hi\r\n\r\nid: 5\r\ndata: {"id":2,"result":1}\r\n\r\ndata: {"id": 2, "error": "\\ud83d"}\n\n'
     )
 
 

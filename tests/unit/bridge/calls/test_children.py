@@ -28,7 +28,7 @@ from bridge.calls.services.children import (
 from bridge.calls.stored.ledger import CallLedger
 from bridge.journal import Kind
 from bridge.lifecycle.push import Outbox, children_body
-from bridge.steps.playback import Playback
+from bridge.steps.history import History
 
 A, B, C = (str(uuid.uuid4()) for _ in range(3))
 WIRES = {
@@ -50,7 +50,7 @@ def send(message_id="m", context="", wire="rpc", fresh=None, **params):
 
 
 def rerun_after(*calls):
-    first, playback = Playback(1), Playback(2)
+    first, playback = History(1), History(2)
     for position, call in enumerate(calls, 1):
         playback.apply(position, Kind.CALL, first.intent("t", position, call, "", None))
     return playback

@@ -12,7 +12,8 @@ from bridge.calls.identity.headers import own_key
 from bridge.calls.identity.keys import MASKS, CallContext, CallRules, Effect, describe, differences, outline
 from bridge.journal import Kind
 from bridge.jsontext import DEPTH_MAX, parse_stored, write
-from bridge.steps.playback import Playback, Recording
+from bridge.steps.history import History
+from bridge.steps.records import Recording
 
 FORM = {"content-type": "application/x-www-form-urlencoded"}
 PLAIN = CallRules()
@@ -137,7 +138,7 @@ def test_a_label_shows_only_the_plain_words_of_a_path():
 
 
 def matches(recorded, new):
-    return Recording.of(Playback(1).intent("task", 1, recorded, "", None)).is_for(new)
+    return Recording.of(History(1).intent("task", 1, recorded, "", None)).is_for(new)
 
 
 def token(**claims):
@@ -257,9 +258,9 @@ def test_a_malformed_report_hides_no_difference(header):
 
 
 def test_a_time_from_a_replayed_answer_is_masked_beside_a_new_one():
-    playback = Playback(2)
+    playback = History(2)
     recorded = call(body=["10:01", "10:02"], headers=fresh(varying=["10:01", "10:02"]))
-    playback.apply(1, Kind.CALL, Playback(1).intent("task", 1, recorded, "", None))
+    playback.apply(1, Kind.CALL, History(1).intent("task", 1, recorded, "", None))
     assert playback.find(call(body=["10:01", "10:09"], headers=fresh(varying=["10:09"]))) is not None
 
 

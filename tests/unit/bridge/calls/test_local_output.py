@@ -7,7 +7,8 @@ import pytest
 from bridge.calls.identity.keys import CallRules, describe, key_without_fresh
 from bridge.calls.identity.local_output import VALUES_MAX, LocalOutput, changed, used
 from bridge.journal import Kind
-from bridge.steps.playback import Playback
+from bridge.steps.history import History
+from bridge.steps.kinds.model import differing_locally
 
 CHAT = "/v1/chat/completions"
 SHAPES = {
@@ -96,14 +97,15 @@ def test_an_answer_uses_a_value_that_is_split_or_written_differently():
 
 
 def test_a_recording_answers_one_call_that_differs_only_locally():
+    output = LocalOutput()
     old, new = (call(SHAPES[CHAT](f"Done in {each}s")) for each in (1, 2))
-    playback, intent = Playback(2), Playback(1).intent("task", 1, old, "", None)
+    playback, intent = History(2), History(1).intent("task", 1, old, "", None)
     playback.apply(1, Kind.CALL, intent | {"steady_key": steady("Done in 1s")[0]})
-    assert playback.differing_locally(new) == ([], ["2"])
+    assert differing_locally(playback, output, new) == ([], ["2"])
     playback.apply(2, Kind.CALL, {"phase": "answer", "call": 1})
     assert playback.find(new) is None
-    assert playback.differing_locally(call(new.body, **{"x-model-mode": "other"}))[0] == []
-    [recording], _ = playback.differing_locally(new)
+    assert differing_locally(playback, output, call(new.body, **{"x-model-mode": "other"}))[0] == []
+    [recording], _ = differing_locally(playback, output, new)
     recording.accept(new)
-    assert playback.differing_locally(new) == ([], [])
+    assert differing_locally(playback, output, new) == ([], [])
     assert [playback.take(new) for _ in range(2)] == [recording, None]

@@ -8,7 +8,7 @@ from bridge.calls.identity.keys import CallRules, describe
 from bridge.calls.stored.ledger import content_of
 from bridge.calls.stored.storage import echoed_content, echoed_headers, fits_request, stored_answer
 from bridge.journal import Kind
-from bridge.steps.playback import Playback
+from bridge.steps.history import History
 
 JSON = ("content-type", "application/json")
 CHAT = "/chat/completions", {"messages": []}
@@ -58,8 +58,8 @@ def test_headers_with_secrets_are_encrypted_apart_from_the_body():
 
 
 def test_a_call_matches_with_the_cookie_that_its_own_answer_has_set():
-    playback = Playback(2)
-    playback.apply(1, Kind.CALL, Playback(1).intent("t", 1, call(), "", None))
+    playback = History(2)
+    playback.apply(1, Kind.CALL, History(1).intent("t", 1, call(), "", None))
     playback.apply(2, Kind.CALL, {"phase": "answer", "call": 1, **store(b"", [("set-cookie", "s=1; Secure")])[0]})
     assert [playback.find(call(sent={"cookie": each})) is not None for each in ("s=1", "s=2")] == [True, False]
 

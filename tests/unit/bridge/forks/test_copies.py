@@ -13,8 +13,8 @@ from bridge.forks.retries import RetryCopy
 from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
+from bridge.steps.history import History as Playback
 from bridge.steps.kinds.value import DrawnValues
-from bridge.steps.playback import Playback
 from bridge.workspace.history import History, content_body
 from tests.unit.bridge.support.journals import journal
 

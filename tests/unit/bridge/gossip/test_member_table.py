@@ -1,7 +1,5 @@
 """Member states: suspect after one report, dead after two and a timeout, alive on refutation, then dropped."""
 
-from typing import Any
-
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -157,23 +155,6 @@ def test_equal_live_members_give_equal_digests() -> None:
     one.set_own_status(told("me", 1, 1))
     assert one.buckets.root != other.buckets.root
     assert len(one) == len(other) == 3
-
-
-def test_a_standby_is_of_the_group_alive_ready_and_has_room() -> None:
-    able: dict[str, Any] = {"group": "g", "ready": True, "capacity": 1}
-    known = MemberTable(told("me", **able), GossipTiming())
-    others = {
-        "a": able,
-        "other": able | {"group": "h"},
-        "away": able | {"ready": False},
-        "drains": able | {"draining": True},
-        "full": able | {"capacity": 0},
-        "quiet": able,
-    }
-    for name, said in others.items():
-        known.merge_status(told(name, **said), 0, SplitMix64(1))
-    accuse(known, "quiet", "a")
-    assert known.takeover_candidates("g") == ["a", "me"]
 
 
 def test_a_departed_member_reports_itself_as_left() -> None:

@@ -18,8 +18,10 @@ from bridge.calls.stored.ledger import (
 from bridge.errors import FormatNewer
 from bridge.journal import Kind
 from bridge.lifecycle.handoff import Handoff
-from bridge.steps.playback import Delivery, Outcome, Playback, Recording, outcome_of
-from bridge.steps.records import PATHS_MAX
+from bridge.steps.history import History as Playback
+from bridge.steps.kinds import http, mcp
+from bridge.steps.model import Delivery, Outcome
+from bridge.steps.records import PATHS_MAX, Recording
 from tests.unit.bridge.support.journals import TASK, journal
 
 
@@ -295,9 +297,9 @@ def test_a_diverged_effect_that_is_not_done_frees_its_target_for_one_run(history
 
 
 def test_only_lasting_answers_are_replayed():
-    outcomes = [outcome_of(Api.HTTP, status) for status in (200, 404, 401, 429, 503, 500, 504, 524)]
+    outcomes = [http.outcome(status) for status in (200, 404, 401, 429, 503, 500, 504, 524)]
     assert outcomes == [Outcome.ANSWERED] * 2 + [Outcome.FAILED] * 3 + [Outcome.UNKNOWN] * 3
-    assert outcome_of(Api.MCP_CALL, 404) is Outcome.FAILED
+    assert mcp.outcome(404) is Outcome.FAILED
 
 
 @pytest.mark.parametrize("content", [b"", "é".encode(), b"\xff\x00"])
@@ -357,7 +359,7 @@ def test_after_a_restart_a_retry_gets_the_answer_that_may_not_have_been_delivere
 
 
 def test_a_conflict_may_mean_that_an_earlier_try_is_still_at_work():
-    outcomes = [outcome_of(Api.HTTP, 409, key_may_be_in_use=each) for each in (False, True)]
+    outcomes = [http.outcome(409, key_may_be_in_use=each) for each in (False, True)]
     assert outcomes == [Outcome.ANSWERED, Outcome.UNKNOWN]
 
 

@@ -4,6 +4,8 @@ import pytest
 
 from bridge.calls.identity.keys import CallContext, CallRules, describe
 from bridge.calls.stored.ledger import CallLedger
+from bridge.entries import parse_entry
+from bridge.journal import Draft, Kind
 from bridge.step_kinds import kind_of_entry
 from bridge.steps.history import History
 from bridge.steps.kinds import mail
@@ -19,7 +21,6 @@ from bridge.steps.records import Recording
         ({"call": "POST stdio:shop#pay"}, "stdio"),
         ({"call": "POST shop#pay"}, "mcp"),
         ({"call": "SMTP mail:25#mail"}, "mail"),
-        ({"call": 3, "label": "POST ai/v1", "target": "ai", "api": "anthropic"}, "model"),
         ({"label": "RUN shop/", "kind": "http"}, "http"),
         ({}, "http"),
     ],
@@ -38,3 +39,8 @@ def test_the_kind_reaches_the_recording_and_the_review():
 @pytest.mark.parametrize(("body", "rule"), [(b'{"resourceSpans": []}', "telemetry"), (b"{}", "")])
 def test_a_call_names_the_rule_that_keeps_it_out_of_the_journal(body, rule):
     assert describe("host", "POST", "/", {}, body, rules=CallRules()).exemption == rule
+
+
+def test_an_intent_without_a_kind_gets_one_when_it_is_read():
+    stored = b'{"phase":"intent","call":3,"label":"POST ai/v1","target":"ai","api":"anthropic"}'
+    assert parse_entry(Draft(Kind.CALL, stored))["kind"] == "model"

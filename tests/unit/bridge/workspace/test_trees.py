@@ -14,7 +14,7 @@ from bridge.errors import BrokenChain, MalformedJson
 from bridge.journal import NO_FENCE, UNLOADED, Draft, Fence, Kind, chain, genesis, unloaded
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.handoff import Handoff
-from bridge.steps.playback import Playback
+from bridge.steps.history import History as Playback
 from bridge.workspace import history as histories
 from bridge.workspace.history import TOOL, History, chunks_of, content_body, conversation_length
 from bridge.workspace.steps import steps, summary

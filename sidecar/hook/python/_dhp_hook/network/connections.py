@@ -101,7 +101,6 @@ class Server:
         """Returns the request that asks the proxy to connect."""
         run = runs.current()
         settings = {"tls": self.tls, "timeout": self.timeout, "run": run.token if run else "", "a2a": self._is_a2a}
-        settings["confirms"] = True
         if self.via:
             settings["proxy"] = {"url": self.via, "headers": self.via_headers}
         address = self.address()
