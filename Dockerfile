@@ -114,7 +114,7 @@ LABEL org.opencontainers.image.title="dhp-sidecar" \
       org.opencontainers.image.licenses="MIT"
 COPY --from=builder /opt/dhp /opt/dhp
 COPY --from=bundle /layer /
-RUN python -c 'import sidecar.cli, sidecar.main, sidecar.ops.inspect, sidecar.ops.probe, alembic.command, sidecar.ops.client, httpx, httpcore' \
+RUN python -c 'import sidecar.cli, sidecar.main, sidecar.ops.inspect, sidecar.ops.probe, sidecar.ops.client, httpx, httpcore' \
  && python -c 'import sidecar.launch.keeper, sidecar.tools.send'
 RUN python -c 'import sqlite3, sidecar.store.sqlite.wal as wal; \
 assert not wal.has_reset_bug(), f"SQLite {sqlite3.sqlite_version} has the WAL-reset bug; use a newer BASE"'

@@ -27,7 +27,7 @@ from sidecar.store.backends import backend_for
 
 @contextmanager
 def open_journals(url: str | Path) -> Iterator[JournalReader]:
-    """Opens a store read-only for the duration of the block. It is never created, migrated or locked.
+    """Opens a store read-only for the duration of the block. It is never created or locked.
 
     Raises:
         StoreError: the store does not exist or cannot be read.

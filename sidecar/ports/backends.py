@@ -143,7 +143,7 @@ class StoreOverview(Protocol):
 
 
 class StoreInspector(TaskCatalog, WorkScan, Protocol):
-    """Read-only access for commands. Opening it never creates, migrates or locks a store."""
+    """Read-only access for commands. Opening it never creates or locks a store."""
 
     def overview(self) -> StoreOverview:
         """Returns the console's queries, which use this inspector's connections."""
@@ -185,7 +185,7 @@ class Backend(Protocol):
     """
 
     async def open(self, url: str | Path, *, ttl_ms: int = ..., margin_ms: int = ...) -> Store:
-        """Opens a store for a sidecar, creating or migrating it.
+        """Opens a store for a sidecar, creating it if necessary.
 
         Args:
             url: the store's URL.
@@ -195,7 +195,7 @@ class Backend(Protocol):
         ...
 
     def open_blocking(self, url: str | Path, *, ttl_ms: int = ...) -> BlockingStore:
-        """Opens a store for a worker or a command, creating or migrating it, and starts a session."""
+        """Opens a store for a worker or a command, creating it if necessary, and starts a session."""
         ...
 
     def open_monitor(self, url: str | Path, name: str) -> StoreMonitor:

@@ -33,7 +33,7 @@ _SUSPECT = re.compile(rf"bearer|basic|:[^/@\s]*@|{LOG_TEXT_NAME}", re.IGNORECASE
 _FIRST = ("task", "fence", "session")
 _COLOURS = {"DEBUG": "2", "INFO": "32", "WARNING": "33", "ERROR": "31", "CRITICAL": "1;31"}
 _UVICORN = ("uvicorn", "uvicorn.error", "uvicorn.access")
-_QUIET = (*_UVICORN, "grpc", "httpx", "httpcore", "aiohttp.access", "alembic", "sqlalchemy.engine")
+_QUIET = (*_UVICORN, "grpc", "httpx", "httpcore", "aiohttp.access", "sqlalchemy.engine")
 
 
 def configure(

@@ -151,7 +151,6 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/ops/production.py",  # PGSSLMODE, as libpq reads it
         "sidecar/proxy/programs.py",  # that of other processes
         "sidecar/store/postgres/connection.py",  # its defaults yield to libpq's own variables
-        "sidecar/store/sqlite/migrations/env.py",
         "sidecar/worker/storage/client.py",  # a library has no command line for its token and certificates
         "sidecar/telemetry/tracing.py",  # OpenTelemetry's standard variables
         "sidecar/tools/demo/accountant.py",  # a program of its own

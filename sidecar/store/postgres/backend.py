@@ -51,7 +51,7 @@ class PostgresBackend:
     async def open(
         self, url: str | Path, *, ttl_ms: int = LEASE_TTL_MS, margin_ms: int = LEASE_MARGIN_MS
     ) -> Store:
-        """Opens a store for a sidecar, creating or migrating it, and logs whether it survives a failover."""
+        """Opens a store for a sidecar, creating it if necessary, and logs whether it survives a failover."""
         with _close_on_error(url) as database:
             voter_id = await asyncio.to_thread(setup.prepare, database)
             synchronous, sentence = await asyncio.to_thread(setup.replication, database)
@@ -61,7 +61,7 @@ class PostgresBackend:
             return PostgresStore(database, voter_id, SessionTable(database, ttl_ms, margin_ms))
 
     def open_blocking(self, url: str | Path, *, ttl_ms: int = TTL_MS) -> BlockingStore:
-        """Opens a store for a worker or a command, creating or migrating it, and starts a session."""
+        """Opens a store for a worker or a command, creating it if necessary, and starts a session."""
         with _close_on_error(url) as database:
             setup.prepare(database)
             return PostgresBlockingStore(database, ttl_ms)
@@ -99,8 +99,7 @@ class PostgresBackend:
     def upgrade(self, url: str) -> bool:
         """Creates or upgrades the schema, and returns whether that was necessary."""
         with closing(Database(PostgresUrl.parse(url))) as database:
-            was_older = setup.upgrade(database) != setup.REVISIONS[-1]
-            return any([setup.repair(database), setup.add_tables(database), was_older])
+            return any([setup.create(database), setup.repair(database), setup.add_tables(database)])
 
     def durability(self, url: str) -> tuple[bool, str, bool]:
         """Returns whether commits survive a failover, a sentence that says so, and whether there are backups."""
@@ -139,7 +138,7 @@ class PostgresBackend:
         """Provides the URL of a new store in the same database, and drops that store afterwards."""
         scratch = PostgresUrl.parse(url).in_schema(f"dhp_temporary_{secrets.token_hex(6)}")
         with closing(Database(PostgresUrl.parse(scratch))) as database:
-            setup.upgrade(database)
+            setup.create(database)
             try:
                 yield scratch
             finally:

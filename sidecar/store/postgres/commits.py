@@ -330,7 +330,7 @@ class Committer:
 def write_changes(
     database: Database, changes: Iterable[Encoded], writer: int = 0, witness: tuple[str, Tip] | None = None
 ) -> list[Row]:
-    """Calls the server's function of this name, which the first migration describes."""
+    """Calls the server's function of this name, which ``creation`` describes."""
     ordered = sorted(changes, key=lambda change: change.task)  # all writers lock rows in one order
     return database.run(
         _WRITE,

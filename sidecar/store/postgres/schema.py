@@ -1,4 +1,4 @@
-"""The store's tables and indexes. The server-side functions are in the migrations.
+"""The store's tables and indexes. ``creation`` has their SQL, and the server-side functions.
 
 Design notes:
 

@@ -1,29 +1,21 @@
-"""Opening a database: its schema's version, migrations, privileges and replication settings."""
+"""Opening a database: its schema's version and creation, privileges and replication settings."""
 
 from __future__ import annotations
 
-import io
-import threading
 from contextlib import suppress
-from pathlib import Path
-from typing import Any
 
-from sqlalchemy import NullPool, create_engine
-from sqlalchemy.exc import DBAPIError
+import psycopg
 
 from sidecar.errors import SchemaNewer, StoreError, StoreReadOnly, StoreUnavailable
 from sidecar.store.postgres import encryption, queue, shared
 from sidecar.store.postgres.connection import GRANT, Database, connect, translate
+from sidecar.store.postgres.creation import REVISION, script
 from sidecar.store.postgres.schema import metadata
 from sidecar.store.postgres.statements import SCHEMA, Statement
 from sidecar.store.sealing import REVISION_ENDS
 
-REVISIONS = ("journal",)
-"""The schema's revisions, oldest first. They are listed here so that opening a store need not load Alembic."""
-
 OLDEST_SERVER = 13
 
-_ALEMBIC = threading.Lock()  # its context is global
 _MIGRATION_LOCK = 0x44485053
 _ADDED_TABLES = {queue.TABLE: queue.SCRIPT, shared.TABLE: shared.SCRIPT}
 _SERVER = Statement("""
@@ -74,9 +66,9 @@ def revision(database: Database, *, writing: bool = False) -> str | None:
         message = f"permission denied: {user} lacks the USAGE privilege on schema {url.schema}"
         raise StoreError(f"{url}: {message} ({GRANT})")
     found: str | None = database.run(_REVISION)[0][0] if exists else None
-    if found == REVISIONS[-1] + REVISION_ENDS:
-        found, database.is_encrypted = REVISIONS[-1], True
-    if found is not None and found not in REVISIONS:
+    if found == REVISION + REVISION_ENDS:
+        found, database.is_encrypted = REVISION, True
+    if found not in (None, REVISION):
         message = f"{url} has schema {found!r}, which this release does not know"
         raise SchemaNewer(message, "use a newer release with this store")
     return found
@@ -84,15 +76,15 @@ def revision(database: Database, *, writing: bool = False) -> str | None:
 
 def require(database: Database) -> None:
     """Checks, without writing, that the database holds a store that this release can read."""
-    if revision(database) != REVISIONS[-1]:
+    if revision(database) != REVISION:
         hint = "no sidecar of this release has run with it; check --store, or run dhp-sidecar migrate"
         raise StoreUnavailable(f"{database.url}: no such store", hint)
     encryption.unlock(database, writing=False)
 
 
 def prepare(database: Database) -> str:
-    """Creates or upgrades the schema if necessary, checks the user's privileges, and returns the voter id."""
-    upgrade(database)
+    """Creates the schema if necessary, checks the user's privileges, and returns the voter id."""
+    create(database)
     if database.run(_MISPRINTED, schema=database.url.schema):
         message = f"{database.url}: the schema was made by the faulty migrate --sql of an earlier release"
         raise StoreError(message, "run dhp-sidecar migrate as the schema's owner, which repairs it")
@@ -108,33 +100,33 @@ def prepare(database: Database) -> str:
     return str(database.run(_VOTER)[0][0])
 
 
-def upgrade(database: Database) -> str | None:
-    """Brings the schema up to date, and returns its earlier revision. Processes may do so concurrently."""
-    before, url = revision(database, writing=True), database.url
-    if before == REVISIONS[-1]:
+def create(database: Database) -> bool:
+    """Creates the schema unless it exists, and returns whether it was missing. Processes may do so at once."""
+    url = database.url
+    if revision(database, writing=True):
         present = {name for (name,) in database.run(_TABLES, schema=url.schema)}
         if missing := sorted({table.name for table in metadata.tables.values()} - present):
             hint = "restore the whole schema from a backup, or name a new one with ?schema=NAME"
             raise StoreError(f"{url}: the schema {url.schema} lacks the table {missing[0]}", hint)
-        return before
-    engine = create_engine("postgresql+psycopg://", creator=lambda: _for_migration(database), poolclass=NullPool)
+        return False
     try:
-        with _ALEMBIC, engine.begin() as connection:
-            connection.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
-            connection.exec_driver_sql(f"SELECT pg_advisory_xact_lock({_MIGRATION_LOCK})")
-            if revision(database) == REVISIONS[-1]:  # another process has created it, and may have encrypted it
-                return before
+        with connect(url) as connection, connection.transaction():
+            connection.deadline_s = None
+            connection.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+            connection.execute(f"SELECT pg_advisory_xact_lock({_MIGRATION_LOCK})".encode())
+            if revision(database):  # another process has created it, and may have encrypted it
+                return True
             # Even IF NOT EXISTS needs the CREATE privilege on the database.
-            found = connection.exec_driver_sql("SELECT 1 FROM pg_namespace WHERE nspname = %s", (url.schema,))
-            _alembic(connection=connection, schema=url.schema, create_schema=found.first() is None)
-    except DBAPIError as error:
-        cause: Any = error.orig
+            if not connection.execute("SELECT 1 FROM pg_namespace WHERE nspname = %s", (url.schema,)).fetchone():
+                connection.execute(f'CREATE SCHEMA IF NOT EXISTS "{url.schema}"'.encode())
+            connection.execute(script(url.schema).encode())
+    except psycopg.Error as error:
         hints = {
             "42501": "creating the schema needs the CREATE privilege: run dhp-sidecar migrate as the owner",
             "42P07": f"the schema {url.schema} is in use: choose another with ?schema=NAME",
         }
-        raise translate(cause, url, hints) from None
-    return before
+        raise translate(error, url, hints) from None
+    return True
 
 
 def repair(database: Database) -> bool:
@@ -161,11 +153,8 @@ def add_tables(database: Database) -> bool:
 
 def schema_sql(schema: str) -> str:
     """Returns the SQL script that creates a store, without connecting."""
-    script = io.StringIO()
-    with _ALEMBIC:
-        _alembic(script, schema=schema, create_schema=True)
     added = "".join(_ADDED_TABLES.values()).lstrip()
-    return f"{script.getvalue().rstrip().removesuffix('COMMIT;')}{added}\nCOMMIT;\n"
+    return f'BEGIN;\nCREATE SCHEMA IF NOT EXISTS "{schema}";\n{script(schema)}{added}\nCOMMIT;\n'
 
 
 def replication(database: Database) -> tuple[bool, str]:
@@ -182,19 +171,3 @@ def replication(database: Database) -> tuple[bool, str]:
 def is_backed_up(database: Database) -> bool:
     """Returns whether the WAL is being archived, or the schema's comment notes a recent dump."""
     return any(database.run(_BACKED_UP, schema=database.url.schema)[0])
-
-
-def _for_migration(database: Database) -> Any:
-    connection = connect(database.url)
-    connection.autocommit, connection.deadline_s = False, None
-    return connection
-
-
-def _alembic(script: io.StringIO | None = None, **attributes: object) -> None:
-    from alembic import command  # noqa: PLC0415 - only a process that migrates needs Alembic
-    from alembic.config import Config  # noqa: PLC0415
-
-    config = Config(output_buffer=script, attributes=attributes)
-    config.set_main_option("script_location", str(Path(__file__).with_name("migrations")).replace("%", "%%"))
-    config.set_main_option("path_separator", "os")
-    command.upgrade(config, "head", sql=script is not None)

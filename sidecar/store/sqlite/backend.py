@@ -26,11 +26,11 @@ class SqliteBackend:
     async def open(
         self, url: str | Path, *, ttl_ms: int = LEASE_TTL_MS, margin_ms: int = LEASE_MARGIN_MS
     ) -> Store:
-        """Opens a SQLite store for a sidecar, creating or migrating it."""
+        """Opens a SQLite store for a sidecar, creating it if necessary."""
         return await SqliteStore.open(url, ttl_ms=ttl_ms, margin_ms=margin_ms)
 
     def open_blocking(self, url: str | Path, *, ttl_ms: int = TTL_MS) -> BlockingStore:
-        """Opens a SQLite store for a worker or a command, creating or migrating it, and starts a session."""
+        """Opens a SQLite store for a worker or a command, creating it if necessary, and starts a session."""
         return DirectVoter.open(url, ttl_ms=ttl_ms)
 
     def open_monitor(self, url: str | Path, name: str) -> StoreMonitor:

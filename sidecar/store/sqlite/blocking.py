@@ -81,7 +81,7 @@ class DirectVoter:
 
     @classmethod
     def open(cls, url: str | Path, *, ttl_ms: int = TTL_MS) -> Self:
-        """Opens a store, creating or migrating it. Arguments and errors are those of ``SqliteStore.open``."""
+        """Opens a store, creating it if necessary. Arguments and errors are those of ``SqliteStore.open``."""
         path = path_of(url)
         files = open_files(path, ttl_ms, LEASE_MARGIN_MS, alone=True)
         with on_failure(files.use.close), on_failure(files.files.close):

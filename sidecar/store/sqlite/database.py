@@ -1,4 +1,4 @@
-"""Validation, creation and migration of the database file when a store is opened.
+"""Validation and creation of the database file when a store is opened.
 
 Any number of processes may open a new store at once. A file lock admits one at a time, and the first creates the
 schema in one transaction. Another program's file, a newer release's schema and network file systems are refused.
@@ -12,12 +12,10 @@ import os
 import secrets
 import shlex
 import sqlite3
-import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any
 
 from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import DBAPIError
@@ -38,7 +36,7 @@ from sidecar.store.sqlite.connection import (
 from sidecar.store.sqlite.entries import driver
 from sidecar.store.sqlite.keys import unlock, unlock_for_writing
 from sidecar.store.sqlite.operations import KEEP
-from sidecar.store.sqlite.schema import APPLICATION_ID
+from sidecar.store.sqlite.schema import APPLICATION_ID, REVISION, create_tables
 from sidecar.util import host
 from sidecar.util.files import opened
 
@@ -125,17 +123,11 @@ def lock_exclusively(path: Path) -> StoreLock:
 
 
 # -----------------------------------------------------------------------------------------------------------------
-# Checks and migrations on opening.
+# Checks and creation on opening.
 
-
-SCHEMA_HEAD = "idle"
-"""Revision of the newest migration; a test compares it with the migrations directory."""
 
 OPEN_WAIT_S = 15.0
 
-_MIGRATIONS = Path(__file__).with_name("migrations")
-_ALEMBIC = threading.Lock()
-"""Alembic can run only one migration at a time per process, even on different files."""
 _MAGIC = b"SQLite format 3\x00"
 _NETWORK = frozenset(
     {
@@ -159,7 +151,7 @@ def check(path: Path) -> None:
 
 
 def prepare(path: Path, *, alone: bool = False) -> str:
-    """Creates or migrates the database for this release.
+    """Creates the database, or adds the tables that an earlier release has not made.
 
     Args:
         path: the database.
@@ -179,7 +171,7 @@ def prepare(path: Path, *, alone: bool = False) -> str:
         place = with_descriptor(path, host.file_location)
         engine = writing_engine(path)
         try:
-            return _in_time(lambda: _migrate(engine, path, place, alone=alone))
+            return _in_time(lambda: _set_up(engine, path, place, alone=alone))
         finally:
             engine.dispose()
 
@@ -188,14 +180,13 @@ def recognise(path: Path) -> None:
     """Checks, without writing, that a file is a store that this release can read.
 
     Raises:
-        StoreError: the file is not a store (StoreCorrupt), or its schema is newer (SchemaNewer) or older.
+        StoreError: the file is not a store (StoreCorrupt), its schema is newer (SchemaNewer), or it is empty.
     """
     with translate_errors(f"reading the store {path}"):
         check_format(path)
     with closing(ReadConnections(path, 1)) as connections:
-        if connections.run(lambda connection: check_schema(connection, path)) != SCHEMA_HEAD:
-            hint = "start a sidecar on it once, or use a copy"
-            raise StoreError(f"{path} has an older schema than this release reads", hint)
+        if not connections.run(lambda connection: check_schema(connection, path)):
+            raise StoreError(f"{path} is empty", "start a sidecar on it once")
 
 
 def check_filesystem(path: Path, mounts: Sequence[tuple[str, str]] | None = None) -> None:
@@ -234,8 +225,8 @@ def check_format(path: Path) -> None:
             raise StoreCorrupt(f"{path} is not a database", "choose another file; this one was not changed")
 
 
-def check_schema(connection: Connection, path: Path) -> str | None:
-    """Returns the database's schema revision, or None if the database is empty.
+def check_schema(connection: Connection, path: Path) -> bool:
+    """Returns whether the database is a store. Otherwise it is empty.
 
     Raises:
         StoreCorrupt: the database belongs to another program.
@@ -245,35 +236,34 @@ def check_schema(connection: Connection, path: Path) -> str | None:
     is_own_store = connection.exec_driver_sql("PRAGMA application_id").scalar() == APPLICATION_ID
     tables = set(connection.exec_driver_sql("SELECT name FROM sqlite_master WHERE type = 'table'").scalars())
     if not tables:
-        return None
+        return False
     if not is_own_store or "alembic_version" not in tables:
         raise StoreCorrupt(
             f"{path} is a database, but not a store", "choose another file; this one was not changed"
         )
     found = connection.exec_driver_sql("SELECT version_num FROM alembic_version").scalar()
-    if found == SCHEMA_HEAD + REVISION_ENDS:
+    if found == REVISION + REVISION_ENDS:
         unlock(driver(connection))
-        return SCHEMA_HEAD
-    if found is not None and found != SCHEMA_HEAD and not _is_known_revision(str(found)):
+    elif found != REVISION:
         raise SchemaNewer(
             f"{path} has schema {found!r}, which this release does not know", "use a newer release with this store"
         )
-    return found
+    return True
 
 
-def _in_time(migrate: Callable[[], str]) -> str:
-    """Runs the migration, retrying for up to ``OPEN_WAIT_S`` while another process holds the write lock."""
+def _in_time(set_up: Callable[[], str]) -> str:
+    """Sets the store up, retrying for up to ``OPEN_WAIT_S`` while another process holds the write lock."""
     deadline = time.monotonic() + OPEN_WAIT_S
     while True:
         try:
-            return migrate()
+            return set_up()
         except (sqlite3.OperationalError, DBAPIError) as error:
             code = getattr(getattr(error, "orig", error), "sqlite_errorcode", 0)
             if code & 0xFF != sqlite3.SQLITE_BUSY or time.monotonic() > deadline:
                 raise
 
 
-def _migrate(engine: Engine, path: Path, place: str, *, alone: bool) -> str:
+def _set_up(engine: Engine, path: Path, place: str, *, alone: bool) -> str:
     with engine.connect() as connection:
         empty = not check_schema(connection, path)  # first, so that a foreign database stays unchanged
         connection.exec_driver_sql("ROLLBACK")  # the journal mode cannot change inside a transaction
@@ -283,10 +273,8 @@ def _migrate(engine: Engine, path: Path, place: str, *, alone: bool) -> str:
         if connection.exec_driver_sql("PRAGMA journal_mode=WAL").scalar() != "wal":
             raise StoreError(f"{path}: this file system does not support SQLite's WAL mode")
     with engine.begin() as connection:
-        found = check_schema(connection, path)
-        if found != SCHEMA_HEAD:
-            connection.exec_driver_sql(f"PRAGMA application_id={APPLICATION_ID}")
-            _upgrade(connection)
+        if not check_schema(connection, path):
+            create_tables(connection)
         unlock_for_writing(driver(connection))
         totals.install(connection)
         queue.install(connection)
@@ -294,42 +282,9 @@ def _migrate(engine: Engine, path: Path, place: str, *, alone: bool) -> str:
         return identify(connection, path, place, alone=alone)
 
 
-def _config() -> Any:
-    # Imported lazily: only a process that creates or migrates a store needs Alembic.
-    from alembic.config import Config  # noqa: PLC0415
-
-    config = Config()
-    config.set_main_option("script_location", str(_MIGRATIONS).replace("%", "%%"))
-    config.set_main_option("path_separator", "os")
-    return config
-
-
-def _upgrade(connection: Connection) -> None:
-    from alembic import command  # noqa: PLC0415
-    from alembic.util.exc import CommandError  # noqa: PLC0415
-
-    config = _config()
-    config.attributes["connection"] = connection
-    try:
-        with _ALEMBIC:
-            command.upgrade(config, "head")
-    except CommandError as error:
-        raise StoreError(f"the schema could not be brought up to date: {error}") from error
-
-
-def _is_known_revision(revision: str) -> bool:
-    from alembic.script import ScriptDirectory  # noqa: PLC0415
-    from alembic.util.exc import CommandError  # noqa: PLC0415
-
-    try:
-        return ScriptDirectory.from_config(_config()).get_revision(revision) is not None
-    except CommandError:
-        return False
-
-
 @contextmanager
 def one_at_a_time(path: Path) -> Iterator[None]:
-    """Makes other processes wait before they create or migrate a store."""
+    """Makes other processes wait before they create or change a store."""
     with opened(auxiliary_path(path, "open"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC) as descriptor:
         deadline = time.monotonic() + OPEN_WAIT_S
         while True:

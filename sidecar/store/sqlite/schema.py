@@ -25,6 +25,7 @@ from sqlalchemy import (
     Boolean,
     Column,
     Computed,
+    Connection,
     Index,
     Integer,
     LargeBinary,
@@ -33,11 +34,15 @@ from sqlalchemy import (
     Text,
     text,
 )
+from sqlalchemy.schema import CreateTable
 
 from sidecar.store.sealing import ENDS
 
 APPLICATION_ID = 0x44485053
 """The ``PRAGMA application_id`` that distinguishes a store from another program's database."""
+
+REVISION = "idle"
+"""The schema's name in the table ``alembic_version``. Every release has had this one, and refuses any other."""
 
 SEQ_BITS = 32
 
@@ -59,6 +64,8 @@ _FIRST = f"(handoffs.id << {SEQ_BITS}) + 1"
 HAS_JOURNAL = f"(handoffs.purged = 0 OR EXISTS (SELECT 1 FROM entries WHERE position = {_FIRST}))"  # noqa: S608
 
 metadata = MetaData()
+
+version = Table("alembic_version", metadata, Column("version_num", Text, primary_key=True))
 
 meta = Table(
     "meta",
@@ -99,12 +106,12 @@ handoffs = Table(
     ),  # journal position of the task view; 0: unknown
     Column("push", Integer, nullable=False, server_default="0"),  # bridge.lifecycle.push.DeliveryStatus
 )
-Index(
+handoffs_open = Index(
     "handoffs_open",
     handoffs.c.waits, handoffs.c.task,
     sqlite_where=text("waits < 2"),
 )  # fmt: skip
-Index("handoffs_orphaned", handoffs.c.task, sqlite_where=text("state = 'orphaned'"))
+handoffs_orphaned = Index("handoffs_orphaned", handoffs.c.task, sqlite_where=text("state = 'orphaned'"))
 
 entries = Table(
     "entries",
@@ -137,19 +144,19 @@ tasks = Table(
     Column("listed", Boolean(create_constraint=False), nullable=False),
     Column("reported", Integer, nullable=False, server_default="0"),  # the status_at that was reported as idle
 )
-Index("tasks_idling", tasks.c.status_at, tasks.c.reported, sqlite_where=text(IDLING))
-Index(
+tasks_idling = Index("tasks_idling", tasks.c.status_at, tasks.c.reported, sqlite_where=text(IDLING))
+tasks_by_status = Index(
     "tasks_by_status",
     tasks.c.tenant, tasks.c.principal, tasks.c.status_at, tasks.c.task,
     sqlite_where=text("listed"),
 )  # fmt: skip
-Index(
+tasks_by_context = Index(
     "tasks_by_context",
     tasks.c.tenant, tasks.c.principal, tasks.c.context_id, tasks.c.status_at, tasks.c.task,
     sqlite_where=text("listed"),
 )  # fmt: skip
 
-# The module ``totals`` creates these three, not a migration.
+# The module ``totals`` creates these three.
 handoffs_failed = Index("handoffs_failed", handoffs.c.id, sqlite_where=text("state IN ('failed', 'expired')"))
 tasks_by_state = Index(
     "tasks_by_state",
@@ -220,7 +227,25 @@ inbox = Table(
     Column("body", LargeBinary, nullable=False),
     sqlite_autoincrement=True,  # ids are never reused, so a late deletion cannot hit another message
 )
-Index("inbox_by_task", inbox.c.task)
+inbox_by_task = Index("inbox_by_task", inbox.c.task)
+
+
+def create_tables(connection: Connection) -> None:
+    """Makes an empty database a store. A transaction must be open."""
+    connection.exec_driver_sql(f"PRAGMA application_id={APPLICATION_ID}")
+    for table in (version, meta, handoffs, entries, tasks, finished, keys, inbox):
+        connection.execute(CreateTable(table))
+    # The order is fixed, because it decides between two indexes that serve a query equally well.
+    for index in (
+        tasks_by_status,
+        tasks_by_context,
+        inbox_by_task,
+        handoffs_open,
+        handoffs_orphaned,
+        tasks_idling,
+    ):
+        index.create(connection)
+    connection.execute(version.insert().values(version_num=REVISION))
 
 
 def opened(body: str) -> str:

@@ -78,7 +78,7 @@ class SqliteStore(Reads, SingleVoterPlacement):
         holder_blocks: HolderBlocks | None = None,
         alone: bool = True,
     ) -> Self:
-        """Opens a store, creating or migrating it.
+        """Opens a store, creating it if necessary.
 
         Args:
             url: ``sqlite:///relative``, ``sqlite:////absolute`` or a path.

@@ -51,17 +51,19 @@ def test_twelve_workers_open_a_fresh_store_at_once_and_use_it(tmp_path: Path) ->
 
 
 def test_one_process_opens_several_fresh_stores_at_once(tmp_path: Path) -> None:
-    """Kind 24: Alembic keeps what it is at in variables of the process."""
     with ThreadPoolExecutor(6) as pool:
         assert len([*pool.map(prepare, (tmp_path / f"{number}.db" for number in range(6)))]) == 6
 
 
-def test_the_migrations_lead_to_the_schema(tmp_path: Path) -> None:
+def test_a_new_store_has_every_table_and_index(tmp_path: Path) -> None:
     path = tmp_path / "journal.db"
     prepare(path)
     engine = writing_engine(path)
     with engine.connect() as connection:
-        assert compare_metadata(MigrationContext.configure(connection), metadata) == []
+        assert (
+            compare_metadata(MigrationContext.configure(connection, opts={"version_table": "none"}), metadata)
+            == []
+        )
     engine.dispose()
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.store.sqlite.database import SCHEMA_HEAD
+from sidecar.store.sqlite.schema import REVISION
 from tests.integration.support.agents import free_port
 from tests.integration.support.broken_disk import full_disk, read_only_disk
 from tests.integration.support.commands import Done, command
@@ -75,7 +75,7 @@ async def test_a_store_of_a_newer_release(used: Path, stage: Stage) -> None:
     assert "newer release" in said
     assert used.read_bytes() == before
     connection = sqlite3.connect(used)
-    connection.execute("UPDATE alembic_version SET version_num = ?", (SCHEMA_HEAD,))
+    connection.execute("UPDATE alembic_version SET version_num = ?", (REVISION,))
     connection.commit()
     connection.close()
     await stage.verify()

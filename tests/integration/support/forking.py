@@ -33,14 +33,11 @@ SERVING = (
 )
 SDK_AGENT = (f"{SUPPORT}.agents", *SERVING)
 PRELOADED = {
-    # With what a new store's migrations import, and what a first name or time looks up.
+    # With what a first name or time looks up.
     "sidecar.cli": (
         "sidecar.cli",
         "sidecar.main",
         "sidecar.store.sqlite.backend",
-        "alembic.command",
-        "alembic.autogenerate",
-        "alembic.config",
         "encodings.idna",
         "zoneinfo",
         "uvicorn.lifespan.off",
@@ -57,8 +54,6 @@ PRELOADED = {
     "tests.contract.worker.support.counter": (
         "tests.contract.worker.support.counter",
         "sidecar.store.sqlite.backend",
-        "alembic.command",
-        "alembic.autogenerate",
     ),
     "tests.chaos.turns": SDK_AGENT,
     "tests.conformance.agent": ("tests.conformance.agent", *SERVING),

@@ -1,1 +1,0 @@
-"""Alembic's migrations of the Postgres schema. ``setup`` runs them, or prints their SQL."""

@@ -1,1 +1,0 @@
-"""One module per schema revision. A released revision never changes."""
