@@ -1,13 +1,12 @@
-"""Asyncio helpers: background tasks, per-key locks, a cache, and writes that outlast a client's request."""
+"""Asyncio helpers: background tasks, per-key locks, and writes that outlast a client's request."""
 
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from bridge.a2a.protocol.faults import A2AFault
 from sidecar.errors import StoreUnavailable
@@ -88,38 +87,6 @@ class KeyedLock:
             _, wanted = self._locks.pop(key)
             if wanted > 1:
                 self._locks[key] = (lock, wanted - 1)
-
-
-# -----------------------------------------------------------------------------------------------------------------
-# A bounded cache.
-
-
-K = TypeVar("K")
-
-
-class ExpiringCache(Generic[K, T]):
-    """Keeps at most ``size`` values, each for ``lifetime_s`` of the clock ``now``. The oldest is dropped first."""
-
-    def __init__(self, size: int, lifetime_s: float, now: Callable[[], float]) -> None:
-        self._size, self._lifetime_s, self._now = size, lifetime_s, now
-        self._items: OrderedDict[K, tuple[T, float]] = OrderedDict()
-
-    def get(self, key: K) -> T | None:
-        """Returns a value that has not expired."""
-        kept = self._items.get(key)
-        return kept[0] if kept is not None and self._now() < kept[1] else None
-
-    def put(self, key: K, value: T) -> None:
-        """Stores or replaces a value."""
-        now = self._now()
-        self.pop(key)
-        self._items[key] = value, now + self._lifetime_s
-        while len(self._items) > self._size or next(iter(self._items.values()))[1] <= now:
-            self._items.popitem(last=False)
-
-    def pop(self, key: K) -> None:
-        """Drops a value if there is one."""
-        self._items.pop(key, None)
 
 
 # -----------------------------------------------------------------------------------------------------------------

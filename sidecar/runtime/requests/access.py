@@ -38,7 +38,7 @@ from sidecar.errors import AgentUnavailable, StoreError, StoreUnavailable
 from sidecar.ports import AgentLink
 from sidecar.records import Caller, Json, KeyRow, TaskView, Use
 from sidecar.runtime.agent_state.inquiries import NO_REPLY, Inquiries, Question, Reply, in_tenant
-from sidecar.runtime.concurrency import ExpiringCache, KeyedLock
+from sidecar.runtime.concurrency import KeyedLock
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import StoredHeaders
 from sidecar.runtime.journals.credentials import ClientCredentials
@@ -46,6 +46,7 @@ from sidecar.runtime.journals.journal import read_pages
 from sidecar.runtime.journals.notices import not_found
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.requests.reads import AHEAD_POLLS_MAX, AHEAD_S, READ_BYTES, RequestStore
+from sidecar.util.caches import ExpiringCache
 
 log = logging.getLogger(__name__)
 

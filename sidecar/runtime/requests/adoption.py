@@ -35,7 +35,7 @@ from sidecar.runtime.agent_state.contexts import is_foreign, reservation
 from sidecar.runtime.agent_state.inquiries import Question, in_tenant, query_local_agent
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.task_ids import id_key
-from sidecar.runtime.concurrency import ExpiringCache, KeyedLock
+from sidecar.runtime.concurrency import KeyedLock
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.bindings import was_bound
 from sidecar.runtime.journals.credentials import ClientCredentials
@@ -44,6 +44,7 @@ from sidecar.runtime.ownership.claim import Claimer
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.requests.access import agent_unreachable_error
 from sidecar.runtime.sessions import OwnLease
+from sidecar.util.caches import ExpiringCache
 
 log = logging.getLogger(__name__)
 

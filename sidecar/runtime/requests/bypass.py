@@ -37,10 +37,10 @@ from sidecar.records import (
     Use,
 )
 from sidecar.runtime.agent_state.contexts import is_foreign
-from sidecar.runtime.concurrency import ExpiringCache
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.responses import error_of, unusable_response
 from sidecar.runtime.journals.notices import not_found, task_ended_error
+from sidecar.util.caches import ExpiringCache
 
 log = logging.getLogger(__name__)
 

@@ -10,10 +10,10 @@ but marked as stale unless the voters confirm the ownership.
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Coroutine
 from dataclasses import dataclass, replace
 from itertools import starmap
+from math import inf
 from typing import Any, Protocol
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, TERMINAL_STATES
@@ -35,6 +35,7 @@ from sidecar.runtime.journals.journal import entries_of, read_pages
 from sidecar.runtime.journals.notices import not_found
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.sessions import OwnLease
+from sidecar.util.caches import ExpiringCache
 
 COMMIT_WAIT_S = 1.0
 STALE_S = 0.5
@@ -79,10 +80,8 @@ class TaskQueries:
     def __init__(self, env: Environment, lease: OwnLease, store: RequestStore, ownership: OwnerRegistry) -> None:
         self._env, self._lease, self._store = env, lease, store
         self._ownership = ownership
-        self._finished: OrderedDict[str, tuple[Caller, bytes, float]] = OrderedDict()
-        self._finished_bytes = 0
-        self._folds: OrderedDict[str, _CachedFold] = OrderedDict()
-        self._folds_bytes = 0
+        self._finished = ExpiringCache[str, tuple[Caller, bytes]](inf, FINISHED_TTL_S, env.clock.monotonic)
+        self._folds = ExpiringCache[str, _CachedFold](FOLDS_MAX)
         self._folding, self._loading = KeyedLock(), KeyedLock()
         self._stale_until = 0.0
 
@@ -97,7 +96,7 @@ class TaskQueries:
     async def get(self, task: str, caller: Caller, history_length: int | None = None, seen: int = 0) -> bytes:
         """Returns the Task as JSON text; see ``ports.TaskService.get``."""
         cached = self._finished.get(task)
-        if cached is not None and cached[0] == caller and self._env.clock.monotonic() < cached[2]:
+        if cached is not None and cached[0] == caller:
             await memory.reserve(memory.json_cost(cached[1], memory.ANSWER_COPIES))
             return _with_history(cached[1], history_length)
         for _ in range(BEHIND_POLLS_MAX):
@@ -252,32 +251,19 @@ class TaskQueries:
     async def _fold_remote(self, task: str) -> _CachedFold:
         """Returns the fold of a task that is owned elsewhere, continuing from the cached position."""
         async with self._folding(task):  # concurrent readers share one fold
-            followed = self._folds.pop(task, None) or _CachedFold(TaskFold(), 0)
-            self._folds_bytes -= followed.size
+            followed = self._folds.pop(task) or _CachedFold(TaskFold(), 0)
             async for more in read_pages(self._store, task, followed.seq):
                 size = followed.size + sum(len(entry.body or b"") for entry in more)
                 await memory.reserve(memory.ANSWER_COPIES * size)
                 holder, last = advance(followed.holder, more), more[-1]
                 followed = _CachedFold(refold(more, followed.fold), last.seq, size, holder, last.fence.session)
-            self._folds[task] = followed
-            self._folds_bytes += followed.size
-            while len(self._folds) > FOLDS_MAX or self._folds_bytes > _cache_size(FOLDS_BYTES_MAX):
-                _, dropped = self._folds.popitem(last=False)
-                self._folds_bytes -= dropped.size
+            self._folds.put(task, followed, followed.size, _cache_size(FOLDS_BYTES_MAX))
             return followed
 
     def _keep(self, task: str, caller: Caller, text: bytes) -> None:
         kept_max = _cache_size(FINISHED_BYTES_MAX)
-        if len(text) > kept_max // 8:
-            return
-        if task in self._finished:
-            self._finished_bytes -= len(self._finished.pop(task)[1])
-        now = self._env.clock.monotonic()
-        self._finished[task] = (caller, text, now + FINISHED_TTL_S)
-        self._finished_bytes += len(text)
-        while self._finished_bytes > kept_max or next(iter(self._finished.values()))[2] <= now:
-            _, (_, dropped, _) = self._finished.popitem(last=False)
-            self._finished_bytes -= len(dropped)
+        if len(text) <= kept_max // 8:
+            self._finished.put(task, (caller, text), len(text), kept_max)
 
 
 def _with_history(task: bytes, length: int | None) -> bytes:

@@ -23,11 +23,11 @@ from sidecar.errors import ConfigError, RpcError
 from sidecar.ports import EntryReader, Gauge, QueueIndex
 from sidecar.records import Caller, SendCall
 from sidecar.responses import AgentResponse
-from sidecar.runtime.concurrency import ExpiringCache
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.scheduling.scheduler import AgentSlots
 from sidecar.runtime.sessions import OwnLease
+from sidecar.util.caches import ExpiringCache
 
 COUNT_S = 1.0
 """How old the count of queued tasks may be. Other sidecars can exceed the bound by what they add in this time."""

@@ -38,6 +38,7 @@ class World:
 
     once_started = SqliteStore.once_started
     session = "another"
+    clock = SimpleNamespace(monotonic=float)
 
     def __init__(self, **finished: bytes) -> None:
         self.finished, self.store, self.owners = finished, self, OwnerTable()
@@ -78,10 +79,10 @@ async def test_the_fold_cache_is_limited_by_bytes(monkeypatch: pytest.MonkeyPatc
         _, text, _ = await under_test.snapshot(f"t{n}", ME)
         assert text.count(b"y" * BIG) == 4
     assert list(under_test._folds) == ["t4", "t5"]
-    assert under_test._folds_bytes == sum(each.size for each in under_test._folds.values()) < 10 * BIG
+    assert under_test._folds.bytes == sum(under_test._folds.get(each).size for each in under_test._folds) < 10 * BIG
     monkeypatch.setattr(reads, "FOLDS_BYTES_MAX", BIG)
     await under_test.snapshot("larger than all", ME)
-    assert (len(under_test._folds), under_test._folds_bytes) == (0, 0)
+    assert (list(under_test._folds), under_test._folds.bytes) == ([], 0)
 
 
 async def test_a_finished_task_is_cached_only_briefly() -> None:
@@ -94,7 +95,7 @@ async def test_a_finished_task_is_cached_only_briefly() -> None:
     assert world.reads == ["a"]
     now[0] = reads.FINISHED_TTL_S
     await under_test.get("b", ME, None)
-    assert ([*under_test._finished], under_test._finished_bytes) == (["b"], 2)
+    assert ([*under_test._finished], under_test._finished.bytes) == (["b"], 2)
 
 
 async def test_a_list_reads_bodies_one_by_one_and_keeps_none() -> None:
@@ -104,7 +105,7 @@ async def test_a_list_reads_bodies_one_by_one_and_keeps_none() -> None:
     page = await under_test.list(await first_page(world), ListQuery())
     assert page.tasks == [{"id": "x"}, {"id": "x"}]
     assert world.reads == ["a", "b"]
-    assert under_test._finished_bytes == 0
+    assert under_test._finished.bytes == 0
     page = await under_test.list(await first_page(world), ListQuery(include_artifacts=True))
     assert [len(task["artifacts"]) for task in page.tasks] == [1, 1]
 
