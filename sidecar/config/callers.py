@@ -59,10 +59,6 @@ class AuthOptions:
         "RS256,ES256", "jwt: the accepted signature algorithms, separated by commas", flag="--auth-algorithms",
         shape="list"
     )
-    leeway_s: float = option(
-        30, "jwt: how far a token's iat and nbf may lie in the future; exp has no leeway", unit="s",
-        less="tokens of an issuer whose clock is ahead are refused", more="postdated tokens work earlier"
-    )
     jwks_refresh_s: float = option(
         300, "jwt: interval between fetches of the issuer's keys; an unknown key id causes a fetch too", unit="s",
         at_least=0.1, less="more requests to the issuer", more="a withdrawn key works for longer"

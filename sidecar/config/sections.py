@@ -343,8 +343,3 @@ class JournalOptions:
         unit="bytes", at_least=1024, less="tasks with large results are stopped",
         more="an agent that never ends fills the disk"
     )
-    buffered_bytes_max: int = option(
-        16 * MIB, "how much output of one task is buffered while the journal cannot be written", unit="bytes",
-        at_least=1024, less="runs stop sooner during an outage",
-        more="more memory: this much for each running task"
-    )

@@ -23,6 +23,8 @@ from sidecar.util.caches import BoundedDict
 log = logging.getLogger(__name__)
 
 CACHED_MAX = 10_000
+LEEWAY_S = 30
+"""How far a token's ``iat`` and ``nbf`` may lie in the future."""
 
 _REASONS: dict[type[Exception], str] = {
     jwt.ImmatureSignatureError: "the token is not valid yet",
@@ -51,7 +53,7 @@ class JwtAuthenticator(Authenticator):
 
     def __init__(self, options: AuthOptions) -> None:
         self._algorithms = [_algorithm(each) for each in options.algorithms.split(",")]
-        self._audiences, self._leeway_s = [*filter(None, options.audience.split(","))], options.leeway_s
+        self._audiences = [*filter(None, options.audience.split(","))]
         self._required = options.jwt.claims
         for each in options.open_issuers:
             log.warning("anybody can get a token from %s and is admitted; set auth.jwt.require", each)
@@ -119,7 +121,7 @@ class JwtAuthenticator(Authenticator):
                 return jwt.decode(
                     token, key, self._algorithms,
                     {"require": ["exp", "sub"], "verify_exp": False, "verify_aud": False},
-                    issuer=issuer.name, leeway=self._leeway_s,
+                    issuer=issuer.name, leeway=LEEWAY_S,
                 )  # fmt: skip
             except jwt.InvalidSignatureError:
                 continue

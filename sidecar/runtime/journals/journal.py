@@ -43,6 +43,7 @@ log = logging.getLogger(__name__)
 OUTAGE_REPORT_AFTER_S = 3.0
 STALL_S = 1.0
 PIPELINED_BYTES = 256 << 10
+BUFFERED_BYTES = 16 << 20
 RETRY_FIRST_S = 0.05
 LOG_END_AFTER_S = 0.001
 RETRY_MAX_S = 1.0
@@ -99,7 +100,6 @@ class OwnedJournal:
         self.tap: list[Entry] | None = None
         self._voter: Voter = store.voter
         self._hub, self._clock, self._observer = hub, env.clock, env.observer
-        self._buffer_bytes_max = env.config.journal.buffered_bytes_max
         self._streams_wait_s = FAILOVER_S if env.config.store.remote else OUTAGE_REPORT_AFTER_S
         self._waiting: deque[_Batch] = deque()
         self._waiting_bytes = 0
@@ -222,11 +222,11 @@ class OwnedJournal:
     async def room(self) -> None:
         """Yields to the event loop, then waits while too many bytes are uncommitted.
 
-        During an outage the limit is ``journal.buffered_bytes_max``. Above it, the agent gets backpressure.
+        During an outage the limit is ``BUFFERED_BYTES``. Above it, the agent gets backpressure.
         """
         await asyncio.sleep(0)
         while not self.lost.is_set():
-            bound = PIPELINED_BYTES if self._offering is None else self._buffer_bytes_max
+            bound = PIPELINED_BYTES if self._offering is None else BUFFERED_BYTES
             if self._waiting_bytes <= bound:
                 return
             await self._next_progress()
