@@ -10,6 +10,7 @@ from codecs import BOM_UTF8
 from collections.abc import Iterator
 from typing import Final
 
+_LF, _CR = b"\n\r"
 _BLANK_LINES: Final = (b"\n", b"\r\n", b"\r")
 
 
@@ -39,13 +40,10 @@ class Frame:
     @property
     def data(self) -> bytes:
         """The event's data, with its lines joined by LF. It is empty if the frame has none."""
-        values = []
-        for line in self.lines:
-            if line.startswith(b"data"):
-                name, value = field(line)
-                if name == b"data":
-                    values.append(value)
-        return b"\n".join(values)
+        lines = self.lines
+        if len(lines) == 2 and lines[1] in _BLANK_LINES and lines[0][:6] == b"data: ":  # the usual event
+            return lines[0][6:].rstrip(b"\r\n")
+        return b"\n".join(value for name, value in map(field, lines) if name == b"data")
 
     @property
     def id(self) -> bytes:
@@ -66,25 +64,26 @@ class LineSplitter:
 
     Attributes:
         unfinished: the line whose end has not come.
+        after_cr: the last line has ended in CR. An LF that follows belongs to it, and is skipped.
     """
 
     def __init__(self) -> None:
         self.unfinished = bytearray()
-        self._after_cr = False
-
-    def completes_crlf(self, chunk: bytes) -> bool:
-        """Returns whether the next chunk begins with the LF of a line that ``feed`` has already returned."""
-        return self._after_cr and chunk.startswith(b"\n")
+        self.after_cr = False
 
     def feed(self, chunk: bytes) -> list[bytes]:
         """Returns the lines that a chunk completes, with their ends."""
-        rest = chunk[1:] if self.completes_crlf(chunk) else chunk
-        self._after_cr = chunk.endswith(b"\r") if chunk else self._after_cr
-        lines = rest.splitlines(keepends=True)  # for bytes, only LF, CR and CRLF, as the standard requires
-        begun = lines.pop() if lines and not rest.endswith((b"\n", b"\r")) else b""
-        if lines and self.unfinished:
+        if self.after_cr and chunk:
+            chunk, self.after_cr = chunk.removeprefix(b"\n"), False
+        if _LF not in chunk and _CR not in chunk:
+            self.unfinished += chunk
+            return []
+        self.after_cr = chunk[-1] == _CR
+        lines = chunk.splitlines(True)  # for bytes, only LF, CR and CRLF, as the standard requires
+        if self.unfinished:
             lines[0], self.unfinished = b"".join((self.unfinished, lines[0])), bytearray()
-        self.unfinished += begun
+        if chunk[-1] not in (_LF, _CR):
+            self.unfinished += lines.pop()
         return lines
 
 
@@ -110,7 +109,7 @@ class Splitter:
     def feed(self, chunk: bytes) -> list[Frame]:
         """Returns the frames that a chunk completes."""
         frames, lines = [], self._lines
-        if self._splitter.completes_crlf(chunk):
+        if self._splitter.after_cr and chunk.startswith(b"\n"):
             if lines:
                 lines[-1] += b"\n"
                 self._lines_bytes += 1
@@ -124,7 +123,7 @@ class Splitter:
                 new[0] = new[0].removeprefix(BOM_UTF8)
         for line in new:
             lines.append(line)
-            if line in _BLANK_LINES or (len(lines) == 1 and line.startswith(b":")):
+            if line in _BLANK_LINES or (line[:1] == b":" and len(lines) == 1):
                 frames.append(Frame(lines))
                 lines, self._lines_bytes = [], 0
             else:

@@ -79,7 +79,9 @@ async def test_the_fold_cache_is_limited_by_bytes(monkeypatch: pytest.MonkeyPatc
         _, text, _ = await under_test.snapshot(f"t{n}", ME)
         assert text.count(b"y" * BIG) == 4
     assert list(under_test._folds) == ["t4", "t5"]
-    assert under_test._folds.bytes == sum(under_test._folds.get(each).size for each in under_test._folds) < 10 * BIG
+    assert (
+        under_test._folds.bytes == sum(under_test._folds.get(each).size for each in under_test._folds) < 10 * BIG
+    )
     monkeypatch.setattr(reads, "FOLDS_BYTES_MAX", BIG)
     await under_test.snapshot("larger than all", ME)
     assert (list(under_test._folds), under_test._folds.bytes) == ([], 0)
