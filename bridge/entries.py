@@ -27,7 +27,7 @@ def parse_entry(entry: Entry | Draft) -> Json:
     Raises:
         MalformedJson: the body is not a JSON object.
     """
-    if not entry.body:
+    if entry.body is None:
         return {}
     body = parse_stored(entry.body)
     if entry.kind is Kind.CALL and "kind" not in body and body.get("phase") in ("intent", "held"):

@@ -258,7 +258,7 @@ def attempts_delta(kind: Kind, body: Body) -> int:
 
 
 def _body_of(entry: Entry) -> Body:
-    if not entry.body and (entry.kind is not Kind.STEP or entry.body is not None):
+    if entry.body is None and entry.kind is not Kind.STEP:
         raise BrokenChain(entry.seq, f"the body of the {entry.kind} entry is missing")
     return parse_entry(entry)
 
