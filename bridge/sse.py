@@ -6,10 +6,10 @@ a stream is in exactly one frame, so a relay that sends each frame's ``raw`` cha
 
 from __future__ import annotations
 
-from codecs import BOM_UTF8
 from collections.abc import Iterator
 from typing import Final
 
+BOM: Final = b"\xef\xbb\xbf"
 _LF, _CR = b"\n\r"
 _BLANK_LINES: Final = (b"\n", b"\r\n", b"\r")
 
@@ -118,9 +118,9 @@ class Splitter:
         new = self._splitter.feed(chunk)
         if self._at_start and new:
             self._at_start = False
-            if new[0].startswith(BOM_UTF8):
-                frames.append(Frame([BOM_UTF8]))
-                new[0] = new[0].removeprefix(BOM_UTF8)
+            if new[0].startswith(BOM):
+                frames.append(Frame([BOM]))
+                new[0] = new[0].removeprefix(BOM)
         for line in new:
             lines.append(line)
             if line in _BLANK_LINES or (line[:1] == b":" and len(lines) == 1):
@@ -137,8 +137,8 @@ class Splitter:
         The standard says to drop that event, but some servers omit the last blank line.
         """
         last, frames = bytes(self._splitter.unfinished), []
-        if self._at_start and last.startswith(BOM_UTF8):
-            last, frames = last.removeprefix(BOM_UTF8), [Frame([BOM_UTF8])]
+        if self._at_start and last.startswith(BOM):
+            last, frames = last.removeprefix(BOM), [Frame([BOM])]
         if lines := [*self._lines, last] if last else self._lines:
             frames.append(Frame(lines))
         return frames

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from codecs import BOM_UTF8
 from collections.abc import Iterable
 
-from bridge.sse import Frame, Splitter
+from bridge.sse import BOM, Frame, Splitter
 from sidecar.resources.limits import SizeLimits
 
 RECORD_SEPARATOR = b"\x1e"
@@ -43,7 +42,7 @@ class BodyParser:
             return self._events(chunk)
         self._buffer += chunk
         if self.is_sse is None:
-            start = chunk.lstrip(BOM_UTF8 + _BLANK)[:1]
+            start = chunk.lstrip(BOM + _BLANK)[:1]
             if not start:
                 return []
             self.is_sse = start not in b"{[<"

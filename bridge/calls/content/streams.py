@@ -6,14 +6,13 @@ import json
 import re
 import struct
 from base64 import b64decode
-from codecs import BOM_UTF8
 from collections.abc import Iterator
 from typing import Final
 from zlib import crc32
 
 from bridge.errors import MalformedJson
 from bridge.jsontext import Json, object_at, parse
-from bridge.sse import LineSplitter, field
+from bridge.sse import BOM, LineSplitter, field
 
 DONE: Final[Json] = {"done": True}
 """Stands for OpenAI's ``data: [DONE]``, which is not JSON. Ollama's last line has the same member."""
@@ -60,7 +59,7 @@ class Lines:
         yield self._end_event()
 
     def _end_line(self, line: bytes) -> Json:
-        line = line.removeprefix(BOM_UTF8).rstrip(b"\r\n")
+        line = line.removeprefix(BOM).rstrip(b"\r\n")
         if not line:
             self.last_event_id = self._id
             return self._end_event()
