@@ -227,8 +227,6 @@ def test_a_new_release_attaches_until_its_user_turns_that_off(install):
     assert variables(pod["containers"][0]) == {"LD_PRELOAD": "/dhp/attach.so"}
     assert install({}, "--reuse-values") == pod
     assert attaches(install(HOOKED))
-    with pytest.raises(AssertionError, match=r"set agent\.attach=false"):
-        install({"image": {"tag": "0.3.0"}})
     assert not attaches(install({"agent": {"attach": False}}))
     assert not attaches(install({}, "--reset-values"))
 
@@ -241,9 +239,16 @@ def test_an_agent_with_only_the_hook_must_attach_in_its_upgrade(install, release
     assert "hook" not in json.dumps(after)
 
 
+def with_plain_drain(pod):
+    """Returns a released chart's pod without the fallback that its drain had for old images."""
+    stop = pod["initContainers"][0]["lifecycle"]["preStop"]["exec"]
+    stop["command"] = stop["command"][2].partition(" || ")[0].split()
+    return pod
+
+
 def test_an_upgrade_keeps_the_pod_until_one_value_attaches_it(install, released_chart):
     values = {"image": {"tag": "own"}}
-    before = install(values, chart=released_chart)
+    before = with_plain_drain(install(values, chart=released_chart))
     assert install({}, "--reuse-values") == before
     assert install(values) == before
     assert attaches(after := install({"agent": {"attach": True}}, "--reuse-values"))
@@ -257,11 +262,10 @@ def test_an_upgrade_keeps_the_pod_until_one_value_attaches_it(install, released_
         ({"options": {"record": {"routes": {"a": "https://a.example"}}}}, False),
         ({"env": [{"name": "DHP_SIDECAR_RECORD_HOSTS", "value": "a.example"}]}, False),
         ({"options": {"no_record": True}}, False),
-        ({"image": {"tag": "0.4.0"}}, False),
         ({"image": {"tag": "0.10.0"}, "options": {"record": {"repeatable": ["a.example"]}}}, True),
     ],
 )
-def test_a_new_release_keeps_a_chosen_scope_and_an_older_image(server, values, is_attached):
+def test_a_new_release_keeps_a_chosen_scope(server, values, is_attached):
     flags = ("-n", "not-created-yet", "--dry-run=server", "-f", "-")
     rendered = server.run("helm", "install", "a", CHART, *flags, given=values).stdout
     assert ("DHP_SIDECAR_ATTACH" in rendered) == is_attached
@@ -273,7 +277,7 @@ def test_without_a_cluster_the_chart_keeps_its_objects_and_names_the_value(tools
         tools.run("helm", "template", each, "-f-", given=values).stdout for each in (released_chart, CHART)
     )
     old = old.replace('"100m","memory":"1Gi"', '"100m","memory":"256Mi"')
-    assert agents_pod(yaml.safe_load_all(new)) == agents_pod(yaml.safe_load_all(old))
+    assert agents_pod(yaml.safe_load_all(new)) == with_plain_drain(agents_pod(yaml.safe_load_all(old)))
     assert "agent.attach=true" in new
 
 
