@@ -76,7 +76,7 @@ GROUPS = {
         "files": "write a task's saved files to a directory",
     },
     "deploy": {
-        "exec": "start an agent whose calls a separate sidecar records",
+        "exec": "start an agent that attaches to a separate sidecar",
         "drain": "make a running sidecar hand over its tasks",
         "cluster": "inspect or change a cluster",
         "token": "make a caller's key",
@@ -238,21 +238,14 @@ def _split_command(arguments: Sequence[str]) -> tuple[Sequence[str], Sequence[st
 
 
 def _exec(config: Config, args: argparse.Namespace, env: Mapping[str, str]) -> int:
-    from sidecar.proxy.startup.launcher import launch  # noqa: PLC0415 - cryptography
-
-    if config.user:
-        raise ConfigError("exec cannot run an agent as --user", "use run --, or start exec as that user")
-    program = args.program[1:] if args.program[:1] == ["--"] else args.program
-    if config.attach:
-        return _attach(config, program, env)
-    return launch(config.record, program, for_agent(config, env))
-
-
-def _attach(config: Config, command: Sequence[str], env: Mapping[str, str]) -> int:
     from sidecar.launch.attach import become_keeper  # noqa: PLC0415 - psutil
 
-    if not command:
-        raise ConfigError("exec needs a command", "for example: dhp-sidecar exec --attach DIR -- python agent.py")
+    command = args.program[1:] if args.program[:1] == ["--"] else args.program
+    if config.user:
+        raise ConfigError("exec cannot run an agent as --user", "use run --, or start exec as that user")
+    if not (config.attach and command):
+        hint = "start the sidecar with run --attach DIR, and the agent with exec --attach DIR -- python agent.py"
+        raise ConfigError("exec needs a command" if config.attach else "exec needs --attach", hint)
     try:
         become_keeper(config.attach_path, command, for_agent(config, env))
     except OSError as error:
@@ -616,10 +609,9 @@ says what each kill would cost. Your own files stay as they are.
 
 
 def _exec_parser(commands: Actions) -> None:
-    text = "start an agent with the variables that send its model and tool calls through the recording proxy"
-    epilog = "--attach protects it fully; otherwise only the sidecar's routes and hosts are recorded"
-    parser = add_command(commands, "exec", text, epilog)
-    add_options(parser, ("attach", "record.routes", "record.hosts", "record.port", "record.directory", "config"))
+    text = "start an agent that attaches to a separate sidecar"
+    parser = add_command(commands, "exec", text, "start that sidecar with run --attach and the same directory")
+    add_options(parser, ("attach", "config"))
     parser.add_argument("program", metavar="-- COMMAND", nargs=argparse.REMAINDER, help="the agent's command")
 
 

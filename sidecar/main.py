@@ -26,7 +26,6 @@ import uvloop
 from bridge.jsontext import parse
 from bridge.lifecycle.handoff import Handoff
 from bridge.protection import HOW_TO_ATTACH, NOT_ATTACHED
-from bridge.steps.deploys import version_of
 from sidecar import hook
 from sidecar.agent import AgentSettings, GroupLink, GroupView, HttpAgentLink
 from sidecar.agent.address import loopback_port
@@ -287,13 +286,7 @@ class Sidecar:
         waiting = store if self.config.observes else waiting_out_outages(store, lease)
         # With ``bypass``, a call of no task must go out while the store is down.
         self._store_for_calls = store if self.config.store.on_failure == "bypass" else waiting
-        self.steps = StepDrivers(
-            env,
-            waiting,
-            self.push_sender,
-            lambda: version_of(link.code if isinstance(link, LaunchedLink) else "", link.card),
-            lambda: agent.process.own_writes,
-        )
+        self.steps = StepDrivers(env, waiting, self.push_sender, lambda: agent.process.own_writes)
         self.sweep_requested = asyncio.Event()
         steps = self.steps
         self.runs = Runs(

@@ -9,7 +9,6 @@ from typing import Final
 
 from bridge.advice import places
 from bridge.calls.content.prompts import Message, prompt_of, settings_of
-from bridge.calls.identity import instructions
 from bridge.calls.identity.fresh import masked
 from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.requests import StoredRequest
@@ -57,7 +56,7 @@ def in_words(
 
 
 def _messages(old: Sequence[Message], new: Sequence[Message]) -> Iterator[str]:
-    turns = [[each for each in prompt if each.role not in instructions.ROLES] for prompt in (old, new)]
+    turns = [[each for each in prompt if each.role not in ("system", "developer")] for prompt in (old, new)]
     if len(turns[0]) != len(turns[1]):  # messages at the same position are then unrelated
         shorter, longer = sorted(turns, key=len)
         if shorter and longer[: len(shorter)] != shorter and shorter[0] in longer[1:]:

@@ -45,7 +45,7 @@ class CallRow:
         problem: the reason why it has no stored answer, or "".
         cost: the cost of a paid call, or the cost that a replay has saved; else None.
         miss: the ``nearest`` recording and the ``paths`` that differ from it.
-        outdated: the calls whose recordings were given up at this one, because of a deploy.
+        outdated: the calls whose recordings were given up at this one, because its instructions are new.
     """
 
     entry: int

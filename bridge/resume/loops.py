@@ -6,8 +6,11 @@ stages, sub-agents, and side calls such as a title, which are loops of one call.
 
 A model call's intent has the member ``checkpoint`` if its request is stored exactly: ``clear``, or ``sealed`` if
 secrets were left out of ``request``. The encrypted member ``exact`` then has the text, as a delta and a digest.
-It is ``other`` for a call that is no part of a conversation. A turn with a call whose checkpoint is ``missing``,
-as are those of release 0.6.0, has no loops. ``signed`` and ``spliced`` are as in ``ModelCall``.
+It is ``other`` for a call that is no part of a conversation. A turn with a call whose checkpoint is ``missing``
+has no loops. ``signed`` and ``spliced`` are as in ``ModelCall``.
+
+Release 0.6.0 stored requests only without their secrets, and did not journal in which round something unrecorded
+was used. Its loops give calls their places, but are neither resumed nor spliced.
 """
 
 from __future__ import annotations
@@ -137,6 +140,7 @@ class TaskLoops:
     _exact: dict[int, Delta] = field(default_factory=dict)
     _digests: dict[int, str] = field(default_factory=dict)
     _turns_without: set[int] = field(default_factory=set)  # that have a call without a checkpoint
+    _redacted_turns: set[int] = field(default_factory=set)  # that have a call of release 0.6.0
     _loops: list[Loop] | None = None
     _last_read: tuple[ModelCall | None, Transcript | None] = (None, None)
     _is_asking: bool = False
@@ -185,12 +189,21 @@ class TaskLoops:
         checkpoint = body.get("checkpoint")
         if "exact" in body:
             self._exact[position], self._digests[position] = body["exact"]
+        is_redacted = checkpoint is None and body.get("kind") == "model"
         if checkpoint == CLEAR or "exact" in body:
-            line = body["request"]["line"].partition("?")[0]
-            marks = "signed" in body, "spliced" in body, "has_token" in body
-            self._calls[body["call"]] = ModelCall(body["call"], position, line, self.turn, *marks)
-        elif checkpoint in (SEALED, MISSING) or (checkpoint is None and body.get("kind") == "model"):
+            self._add_call(position, body)
+        elif is_redacted and "body" in body.get("request", ()):
+            self._redacted_turns.add(self.turn)
+            if self.request(self._add_call(position, body)) is None:  # it holds no conversation
+                del self._calls[body["call"]]
+        elif is_redacted or checkpoint in (SEALED, MISSING):
             self._turns_without.add(self.turn)
+
+    def _add_call(self, position: int, intent: Mapping[str, Any]) -> ModelCall:
+        line = intent["request"]["line"].partition("?")[0]
+        marks = "signed" in intent, "spliced" in intent, "has_token" in intent
+        call = self._calls[intent["call"]] = ModelCall(intent["call"], position, line, self.turn, *marks)
+        return call
 
     def request(self, call: ModelCall) -> Transcript | None:
         """Returns a call's request as the provider got it, or None if the journal lacks it."""
@@ -209,6 +222,15 @@ class TaskLoops:
 
     @property
     def loops(self) -> list[Loop]:
+        """The loops that can be resumed and spliced."""
+        return [loop for loop in self.all_loops if self.is_exact(loop)]
+
+    def is_exact(self, loop: Loop) -> bool:
+        """Returns whether the journal has a loop's requests as the provider got them."""
+        return loop.turn not in self._redacted_turns
+
+    @property
+    def all_loops(self) -> list[Loop]:
         """The loops of all turns, by their first calls. Read it after the last entry."""
         if self._loops is None:
             self._loops = [loop for turn in range(self.turn + 1) for loop in self._chain(turn)]

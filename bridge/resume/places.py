@@ -12,9 +12,11 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 from bridge.resume.loops import Loop, ModelCall, TaskLoops, has_words_of, is_same_agent
-from bridge.resume.transcript import Item, Transcript, operation_of
+from bridge.resume.transcript import PREFIX_MEMBERS, Item, Transcript, operation_of
+from bridge.steps.records import is_within
 
-_VALUE: Final = re.compile(r"[\w-]+")
+_VALUE: Final = re.compile(r"\d+\.\d+|[\w-]+")
+"""A duration's digits are no values of their own."""
 _DISTINCT_MIN: Final = 3
 
 
@@ -28,7 +30,7 @@ class Places:
 
     def __init__(self, task: TaskLoops, is_open: Callable[[int], bool]) -> None:
         self._task, self._is_open = task, is_open
-        self._loop_of = {call.call: (loop, call) for loop in task.loops for call in loop.calls}
+        self._loop_of = {call.call: (loop, call) for loop in task.all_loops for call in loop.calls}
         self._given: dict[Loop, list[ModelCall]] = {}  # the loop that was last answered comes last
 
     def find(self, call: int) -> tuple[Loop, ModelCall] | None:
@@ -55,7 +57,7 @@ class Places:
 
     def unopened(self, turn: int) -> list[Loop]:
         """Returns the loops of a turn that the run has yet to begin."""
-        loops = self._task.of_turn(turn)
+        loops = (loop for loop in self._task.all_loops if loop.turn == turn)
         return [loop for loop in loops if loop not in self._given and self._next(loop.calls) is not None]
 
     def due(self, request: Transcript, turn: int) -> ModelCall | None:
@@ -142,6 +144,18 @@ def continues_job(task: TaskLoops, loop: Loop, request: Transcript) -> bool:
     ]
 
 
+def differ_in_instructions(paths: Sequence[str], request: Transcript) -> bool:
+    """Returns whether the places in which a request differs from a recording are all in its system prompt.
+
+    This needs only the recording's outline, so it serves where no request is stored, or where a deploy has
+    rewritten the instructions of a call without tools.
+    """
+    body = "$.request" if request.wrapper else "$"
+    items = [f"{request.member}[{index}]" for index in range(request.start)]
+    instructions = [f"{body}.{part}" for part in (*PREFIX_MEMBERS, *items)]
+    return bool(paths) and all(any(is_within(path, outer) for outer in instructions) for path in paths)
+
+
 def _overlap(first: Loop, second: Loop) -> bool:
     """Whether the second loop may have begun before the first had ended."""
     return second.calls[0].call < (first.calls[-1].answered_at or second.calls[0].call + 1)
@@ -156,6 +170,8 @@ def _may_open(loop: Loop, first: Transcript, request: Transcript) -> bool:
     if _is_midway(request, loop.message) and not _is_midway(first, loop.message):
         # An application may go on from the rounds that it has stored.
         return any(reply.is_proved_by(item) for reply in loop.replies for item in request.last_round)
+    if _is_midway(first, loop.message) and not _is_midway(request, loop.message):
+        return False  # new instructions have split a loop, and this is its later part
     if first.tools:
         return True
     if loop.uses_tools:

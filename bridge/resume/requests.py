@@ -120,7 +120,7 @@ class RunRequests:
             loop, taken = found
             self.places.note_given(loop, taken)
             self._given.pop(loop, None)
-            if match is not Match.EXACT or taken.is_spliced:
+            if self.task.is_exact(loop) and (match is not Match.EXACT or taken.is_spliced):
                 self._given[loop] = _Given(
                     taken, request, Match.PLACE if taken.is_spliced else match, keeps_settings
                 )

@@ -14,7 +14,6 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity.keys import Effect
-from bridge.calls.identity.start_values import Starts
 from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, CallPhase, step_of
 from bridge.journal import Kind
 from bridge.jsontext import Json
@@ -65,7 +64,6 @@ class History:
         own_clients: by target and id, the MCP clients that may be the task's own; see ``Use``.
         aliases: by target, the message ids and context ids that its children know in place of this run's.
         varying: the fresh texts of earlier runs that a re-run cannot make again.
-        starts: the texts in prompts that show when a process has started.
         is_overruled: ``record.on_divergence`` has dealt with a divergence, in place of a review.
         targets: those of all recordings, used or not.
         before_question: the last step that a run had made when it asked a question, or 0.
@@ -88,7 +86,6 @@ class History:
         self.own_clients: set[tuple[str, str]] = set()
         self.aliases: dict[str, dict[str, str]] = {}
         self.varying: set[str] = set()
-        self.starts = Starts()
         self.targets: set[str] = set()
         self.is_overruled, self.last_ms, self.input_ms = False, 0, 0
         self.before_question = self._last_made = 0
@@ -253,7 +250,6 @@ class History:
             return
         self._note_earlier_run(begun)
         self.varying.update(body.get("varying", ()))
-        self.starts.apply(body.get("started", {}))
         ids = {} if self._resumes_at else body.get("ids", {})
         for key, value in ids.items():
             self.ids.setdefault(key, value)
@@ -442,10 +438,9 @@ class History:
             return placed
         repeats = (each for each in self._repeats if call.is_retry and each.is_for(call))
         found = next(repeats, None) or self._best(call, ())
-        may_vary = self.varying or self.starts.earlier
-        is_known = found is None and may_vary and any(each.label == call.label for each in self._open.values())
+        is_known = found is None and self.varying and any(each.label == call.label for each in self._open.values())
         if is_known and call.keys_without is not None:
-            found = self._best(call, call.keys_without(self.varying, self.starts.earlier))
+            found = self._best(call, call.keys_without(self.varying))
         if found is None and call.is_retry:  # the client's time ran out just as its answer was written
             found = next((each for each in reversed(self._delivered) if each.is_for(call)), None)
         return found or (self._taken_early(call) if call.is_optional else None)
@@ -453,6 +448,11 @@ class History:
     def place(self, call: Step, recording: int) -> None:
         """Lets a model call take a recording because of its place in a tool loop, whatever its content."""
         self._placed[call.key] = recording
+
+    def unsettled(self) -> list[int]:
+        """Returns the unused recordings after the last question, and after the last effect that is still due."""
+        last = max([self.before_question, *(effect.call for effect in self.unused_effects())])
+        return [call for call in self._open if call > last and self.run and self.unused_by_others(call)]
 
     def _taken_early(self, call: Step) -> Recording | None:
         """Returns the answer that this run has used to fill a cache, although later steps may depend on it."""
@@ -551,7 +551,7 @@ class History:
             each.replaced |= recording.call < each.call <= recording.encloses and not each.effect.guarded
 
     def outdate(self, calls: Collection[int]) -> None:
-        """Keeps recordings from being expected or replayed, because a deploy has changed the path to them."""
+        """Keeps recordings from being expected or replayed, because the run has left the path to them."""
         for each in filter(None, map(self._open.get, calls)):
             each.replaced = True
 

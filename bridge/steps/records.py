@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Final
 
 from bridge.calls.identity.keys import Effect
@@ -48,9 +48,6 @@ class Recording:
         refused_at: the position of its answer, if it is a command that has ended and cannot be replayed.
         replaced: the agent got no answer and sent an equal request, so this try is never replayed.
         shares_key: that request was sent with the same idempotency key.
-        steady_key: its key without fresh values and local output that varies, or "" if it has no such output.
-        frame_key: the same without the frames around its commands' results, or "" if it has none.
-        deploy: for a model call, that member of its intent; see ``deploys``.
         is_copied: it is of the task that this one is a fork of.
         is_owed: as such, it is an effect that a run must not leave unused, because the task is a retry.
         first_sent_ms: as such, the wall-clock time of the original's intent, or 0.
@@ -105,9 +102,6 @@ class Recording:
     matches_by_label: bool = False
     replaced: bool = False
     shares_key: bool = False
-    steady_key: str = ""
-    frame_key: str = ""
-    deploy: Json = field(default_factory=dict)
     is_copied: bool = False
     is_owed: bool = False
     first_sent_ms: int = 0
@@ -164,9 +158,6 @@ class Recording:
             origin=intent.get("origin", ""),
             message_ids=intent.get("message_ids", ()),
             in_flight=True,
-            steady_key=intent.get("steady_key", ""),
-            frame_key=intent.get("frame_key", ""),
-            deploy=intent.get("deploy", {}),
             is_copied="copied" in intent,
             is_owed="owed" in intent.get("copied", ()),
             first_sent_ms=intent.get("copied", {}).get("at", 0),
@@ -224,7 +215,7 @@ class Recording:
         if not self.may_stand_for(call):
             return False
         paths = call.differences(self.outline) if self.outline else ()
-        return all(any(_is_within(path, each) for each in self.varying_paths) for path in paths)
+        return all(any(is_within(path, each) for each in self.varying_paths) for path in paths)
 
     def may_stand_for(self, call: Step) -> bool:
         """Whether an operator has kept this effect from being sent, and a call has its label."""
@@ -269,7 +260,8 @@ class Recording:
         return same and self.has_headers_of(call) and self.has_caller_of(call)
 
 
-def _is_within(path: str, outer: str) -> bool:
+def is_within(path: str, outer: str) -> bool:
+    """Returns whether a JSON path is another one, or lies below it."""
     return path == outer or path.startswith((f"{outer}.", f"{outer}["))
 
 

@@ -27,7 +27,6 @@ from sidecar.system.processes import (
     all_processes,
     descriptors,
     is_hidden,
-    variable_of,
     with_descendants,
 )
 from sidecar.system.sockets import (
@@ -154,10 +153,7 @@ def is_outsider(tree: ProcessTree, peer: tuple[str, int], front_port: int, diale
             probe.bind((address, 0))
     except (OSError, ValueError) as error:
         return not dialed and getattr(error, "errno", 0) == errno.EADDRNOTAVAIL  # it is on another host
-    if tree.keeper:
-        members = tree.members(relays=True)
-    else:  # the processes of the agents under ``exec``
-        members = with_descendants(each for each in all_processes() if variable_of(each, "DHP_PROXY"))
+    members = tree.members(relays=True)
     own = [each for _, each in tcp_sockets(members)]
     served = {each.local.port for each in own if each.state == TcpState.LISTEN}
 

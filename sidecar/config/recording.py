@@ -154,7 +154,7 @@ class RecordOptions:
         flag="--record-port", alias="record_port", shape="port"
     )
     directory: str = option(
-        "", "directory for the proxy's CA; with record.hosts, the sidecar and exec must use the same one",
+        "", "directory for the proxy's CA",
         flag="--record-directory", shown="$XDG_STATE_HOME/dhp-sidecar/record"
     )
     idempotent: str = option(

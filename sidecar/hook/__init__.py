@@ -1,4 +1,4 @@
-"""The hook that a keeper and ``exec`` load into Python and Node agents.
+"""The hook that a keeper loads into Python and Node agents.
 
 It carries each run's token from the sidecar's message to the agent's outgoing calls, and reports the ids and clock
 readings in them. ``python/`` and ``node/`` run in the agent's process, so they import nothing of ours.

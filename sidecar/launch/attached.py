@@ -249,7 +249,7 @@ class AttachListener:
 
         def send_memo(memo: ProcessMemo | None, *, has_served: bool) -> None:
             coding_agents = commands.coding_agents.marks() if (commands := self._own.proxy.commands) else {}
-            whole = Memo(env_digest, self._link.code, side.pid, memo, coding_agents)
+            whole = Memo(env_digest, side.pid, memo, coding_agents)
             channel.send(
                 "memo", memo=msgspec.to_builtins(whole) if memo or not has_served else None, role=command.role,
                 has_served=has_served, restorer=os.getpid() if self._config.saves_files else 0,
@@ -305,7 +305,6 @@ class AttachListener:
             reason = "the recording's options or record.directory have changed"
         else:
             log.info("the agent has attached again", extra={"agent_pid": attachment.pid})
-            self._link.code = memo.code
             if memo.process is not None:
                 self._own.memos.resume(memo.process)
             if memo.coding_agents and (commands := self._own.proxy.commands):

@@ -39,7 +39,7 @@ _UNUSED = shutil.ignore_patterns(
 )  # fmt: skip
 _IMPORTS = """
 import pkgutil, runpy, sidecar.agent_side, sidecar.hook.commands
-import sidecar.launch.advice, sidecar.launch.attach, sidecar.launch.fingerprint, sidecar.proxy.startup.setup
+import sidecar.launch.advice, sidecar.launch.attach, sidecar.proxy.startup.setup
 import sidecar.hook.relay
 for package in (sidecar.agent_side, sidecar.hook.commands):
     for each in pkgutil.iter_modules(package.__path__):

@@ -30,7 +30,6 @@ class LaunchedLink(HttpAgentLink):
         changed: called when the agent becomes ready, is lost, or changes its card.
 
     Attributes:
-        code: the ``fingerprint`` of the agent that was started last.
         is_hung: the watchdog has given the agent up, and it has not answered since.
         before_message: called before each message is sent, so that a test can kill the agent between turns.
         discovery: that of the present supervision.
@@ -40,7 +39,7 @@ class LaunchedLink(HttpAgentLink):
         super().__init__(config.agent.url or _UNKNOWN_URL, AgentSettings.from_config(config), changed)
         self._name = super().endpoint if config.agent.url else f"command:{config.name}/{config.program}"
         self.side, self._absence = side, _STARTING
-        self.reason, self.is_hung, self.code = _STARTING, False, ""
+        self.reason, self.is_hung = _STARTING, False
         self._http.suspended = True
         self.before_message: Callable[[], None] = lambda: None
         self.discovery: Discovery | None = None

@@ -72,14 +72,12 @@ class Memo(NamedTuple):
 
     Attributes:
         env_digest: a digest of the variables with which the agent was started.
-        code: its ``fingerprint``.
         pid: its process.
         process: None until it serves a card.
         coding_agents: the ``CodingAgents.marks`` of the coding agents that it has started.
     """
 
     env_digest: str
-    code: str
     pid: int
     process: ProcessMemo | None
     coding_agents: dict[int, tuple[str, str]]

@@ -9,7 +9,6 @@ import signal
 import time
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
-from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -21,7 +20,6 @@ from sidecar.config import Config
 from sidecar.errors import AgentExited
 from sidecar.launch.advice import GENERAL, SETCAP, start_advice
 from sidecar.launch.discovery import NO_ANSWER, Discovery, Located, hinted_bases
-from sidecar.launch.fingerprint import fingerprint
 from sidecar.launch.link import LaunchedLink
 from sidecar.launch.process import AgentProcess, Exit, Program
 from sidecar.ports import Probe
@@ -75,7 +73,6 @@ class Supervision:
     def __init__(self, config: Config, program: Program, services: Services) -> None:
         self._program, self._services = program, services
         self._link, self._side = services.link, services.link.side
-        self._workspace = Path(config.workspace.directory).absolute() if config.saves_files else None
         hints = hinted_bases(program.command, config.agent.endpoint)
         self.discovery = Discovery(AgentSettings.from_config(config), config.agent.url, hints, self._link.card)
         self._link.discovery = self.discovery
@@ -94,11 +91,9 @@ class Supervision:
         services.workers.supervisor = self
 
     async def worker_ended(self) -> None:
-        """See ``workers.Supervisor``. The new worker may have loaded other code."""
+        """See ``workers.Supervisor``."""
         self._link.renew()
         self._worker_due = time.monotonic() + self._return_s
-        with suppress(KeeperLost):
-            await self._read_code()
 
     def stop_restarting(self) -> None:
         """Notes that a planned stop has begun."""
@@ -132,14 +127,10 @@ class Supervision:
 
     async def _start(self, process: AgentProcess) -> Exit | None:
         await self._services.before_start()
-        await self._read_code()
         if not (failure := await process.start(self._program)):
             log.info("started the agent", extra={"agent_pid": self._side.pid})
             self.on_started()
         return failure
-
-    async def _read_code(self) -> None:
-        self._link.code = await self._side.ask_as_agent(fingerprint, *self._program, self._workspace)
 
     async def _follow(self, process: AgentProcess) -> Exit:
         ended, serving = asyncio.create_task(process.wait()), asyncio.create_task(self._serve_while_needed())

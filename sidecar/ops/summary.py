@@ -221,7 +221,7 @@ def costs(rows: Sequence[CallRow], previous: int, seq: int, following: int) -> I
         ([each for each in again if each not in paid], "call", "sent again"),
         (repaid, "model call", "changed, and so paid again"),
         ([each for each in changed if each not in repaid], "call", "changed, and so sent again"),
-        (lost, "call", "outdated by a deploy, and so not replayed"),
+        (lost, "call", "outdated by new instructions, and so not replayed"),
         (cut, "call", "left without an answer"),
     ):
         if calls:

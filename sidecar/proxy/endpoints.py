@@ -1,4 +1,4 @@
-"""The proxy's own paths: the options for ``exec``, the hook's reports, and the steps that are no HTTP calls."""
+"""The proxy's own paths: its CA's certificate, the hook's reports, and the steps that are no HTTP calls."""
 
 from __future__ import annotations
 
@@ -24,7 +24,6 @@ from sidecar.proxy.kinds.transactions import DatabaseSession, take_reads
 from sidecar.proxy.port import ProxyPort
 from sidecar.proxy.recorder import Recorder
 from sidecar.proxy.routes import Origin, Refusal, split_target
-from sidecar.proxy.startup import environment
 from sidecar.recording.values import REPORT_BYTES_MAX
 from sidecar.records import Json
 
@@ -54,14 +53,12 @@ class Endpoints:
         if method == "POST" and is_admitted:
             return await self._take_upload(target, envelope)
         (path, _, query), certificate = target.partition("?"), self._proxy.credentials.certificate
-        is_own = path in ("/", *_STEPS, *_QUESTIONS, *_REPORTS) or (path == "/ca.pem" and certificate)
+        is_own = path in (*_STEPS, *_QUESTIONS, *_REPORTS) or (path == "/ca.pem" and certificate)
         if method != "GET" or not is_own:
             return False
         await self._connection.skip_body()
         if path == "/ca.pem":
             await self._connection.finish(200, [("content-type", "application/x-pem-file")], certificate)
-        elif path == "/":
-            await self._finish({"record": self._options()})
         elif not is_admitted:
             raise Refusal(403, "proxy_secret_required", "send the proxy's secret in Proxy-Authorization")
         elif path in _STEPS:
@@ -73,15 +70,6 @@ class Endpoints:
 
     async def _finish(self, answer: Json) -> None:
         await self._connection.finish(200, [JSON_TYPE], write(answer))
-
-    def _options(self) -> Json:
-        record, upstreams = self._proxy.record, self._routes.upstreams
-        return {
-            "routes": ",".join(f"{name}={environment.masked_url(url)}" for name, url in upstreams.items()),
-            "fingerprints": {name: environment.fingerprint(url) for name, url in upstreams.items()},
-            "hosts": record.hosts, "except_hosts": record.except_hosts, "functions": record.functions,
-            "directory": str(self._proxy.credentials.directory),
-        }  # fmt: skip
 
     async def _serve_steps(self, path: str, headers: Mapping[str, str]) -> None:
         parent = await self._caller.parent() if path in ("/.dhp/function", "/.dhp/stdio") else 0
@@ -115,10 +103,7 @@ class Endpoints:
             return await self._recorder.gate.note_local(token, report)
         if path == "/.dhp/hook":
             sender = report.get("pid", "")[:9]
-            calls_ms = [int(each[:15]) for each in report.get("calls", "").split(",") if each.isdecimal()]
-            return await self._recorder.attribution.note_hook(
-                token, int(sender) if sender.isdecimal() else 0, calls_ms or None
-            )
+            return await self._recorder.attribution.note_hook(token, int(sender) if sender.isdecimal() else 0)
         if path == "/.dhp/note" and "functions" in report:
             self._proxy.has_named_functions = True
         elif path == "/.dhp/note":
@@ -192,7 +177,7 @@ class Endpoints:
         else:
             server = Origin.parse("https" if report.get("scheme") == "https" else "http", report.get("server", ""))
             # The operator's exceptions pass through the proxy, as those of other programs do, and so are seen.
-            passing = proxy.record.excepted_hosts() if proxy.private else ()
+            passing = proxy.record.excepted_hosts()
             is_taken = self._routes.records(server) or any(each.covers(*server[1:]) for each in passing)
             if is_taken:
                 pid, obstacle = await self._caller.process_id(), "their JVM is not among the agent's processes"

@@ -26,7 +26,6 @@ from sidecar.proxy.http.mcp_lists import name_of
 from sidecar.proxy.http.performers import HttpPerformer, ModelPerformer, http_of
 from sidecar.proxy.messages import Response, UpstreamFailed, single_chunk
 from sidecar.proxy.recorder import Recorder
-from sidecar.proxy.replay import local_output
 from sidecar.proxy.steps import OpenStep, StepRequest, run_step
 from sidecar.recording.journal import CallRefused, fenced
 from sidecar.records import Json
@@ -36,7 +35,7 @@ _POLL_S = 0.02
 _FAILURE_HEADERS = (("content-type", "application/json"), ("x-should-retry", "false"))
 _IDENTITY = (
     "label", "key", "masked_key", "header_keys", "caller_keys", "ids", "server_ids", "varying", "outline",
-    "started", "steady_key", "local_values", "frame_key", "results", "result_values", "copied",
+    "copied",
 )  # fmt: skip
 """The members of an intent by which a later run finds its recording."""
 
@@ -138,7 +137,6 @@ class OfflineRecorder(Recorder):
             driver = await self.steps.of(journal)
             await run.conversation.note_call(call, has_read=driver.transactions is not None)
             comparison.tolerance.note(call.fresh)
-            await local_output.match(journal, driver, call)
             run.learn_secrets_of_message()
             comparison.hide = run.secrets.without
             sent = run.requests.redacted(call, request.path, headers, request.content, comparison.hide)
@@ -196,13 +194,10 @@ class OfflineRecorder(Recorder):
         """
         run, call = step.run, step.call
         if found.adopted is not None:
-            step.is_own = False  # the request is not stored again
             intent = History(run.number).intent(run.task, found.recording.call, step.identity, "", None)
-            intent = step.performer.annotate(step, intent) if step.identity.is_paid else intent
-            step.is_own, intent["outline"] = True, outline(call)
+            intent["outline"] = outline(call)
             # A run lists these only once, so the later recordings need the exported ones too.
             intent["varying"] = sorted({*step.driver.history.varying, *call.fresh.varying})
-            intent["result_values"] = found.adopted.get("result_values", {}) | intent.get("result_values", {})
             members = self.steps.adopted.setdefault((run.task, intent["call"]), {})
             members |= {name: intent.get(name) for name in _IDENTITY}
         if (report := Report.parse(call.fresh.drawn)) is not None:

@@ -120,7 +120,7 @@ class ProxyPort:
         if self.config.offline:
             dialer.proxies, dialer.permits = {}, self._is_agents_server
         self.routes, self.dialer, self.addresses = routes, dialer, Addresses(routes)
-        self.jvms = jvm.Jvms(dialer, self.credentials.certificate, private=self.private)
+        self.jvms = jvm.Jvms(dialer)
 
     async def _is_agents_server(self, origin: Origin) -> bool:
         return is_loopback(origin.host) and await self.processes.listener(origin) is not ServerOwner.FOREIGN

@@ -233,7 +233,7 @@ class _Session:
         if self._tunnel is not None or client.admitted:
             return
         client.jvm = await self._announced(server)
-        client.admitted = self._proxy.private and client.jvm is not None
+        client.admitted = client.jvm is not None
         if not client.admitted and "proxy-authorization" not in headers:
             await client.prove(server)
         if not client.is_proven:
@@ -300,10 +300,7 @@ class _Session:
         proxy, connection = self._proxy, self._connection
         origin = origin._replace(scheme="https" if settings.tls else "http")
         trust = proxy.cas.trust_of(settings.tls) if settings.tls else None
-        # Beside the agent, the operator may have given a recorded host's CA, or a proxy, only to the sidecar.
-        dialer = proxy.dialer.trusting(trust if proxy.private or trust is None else trust.with_sidecars_cas())
-        if settings.proxy or proxy.private:
-            dialer = dialer.through(settings.proxy.parsed() if settings.proxy else None)
+        dialer = proxy.dialer.trusting(trust).through(settings.proxy.parsed() if settings.proxy else None)
         if settings.addresses:
             dialer = dialer.resolving(origin.host, settings.addresses)
         if settings.http2:

@@ -154,7 +154,7 @@ class Performer:
         if (stored := step.stored_request()) is not None:
             limits = config.record.answer_bytes_max, config.journal.task_bytes_max
             members["request"], step.stored_text = step.journal.request_member(*stored, *limits), stored[1]
-        members |= step.request.members | step.driver.deploys.take_outdated() | (step.snapshot or {})
+        members |= step.request.members | (step.snapshot or {})
         return intent | members | {"outline": outline(step.call)}
 
     def on_sent(self, live: LiveStep, intent: Json) -> None:

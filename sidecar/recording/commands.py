@@ -25,7 +25,6 @@ from sidecar.agent_side import leftovers
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
 from sidecar.recording.journal import CallJournal
-from sidecar.records import Json
 from sidecar.util.encoding import decoded
 
 log = logging.getLogger(__name__)
@@ -61,7 +60,6 @@ class _Answer:
     is_checked: bool = False
     seen: set[str] = field(default_factory=set)  # its orders that have reached the sidecar
     overdue: dict[str, int] = field(default_factory=dict)  # by order, the call that journals it as not seen
-    renamed: Json | None = None
 
 
 class RunCommands:
@@ -94,7 +92,7 @@ class RunCommands:
         self._has_lost_orders = False  # an answer was dropped unread
         self._answers: deque[_Answer] = deque(maxlen=ANSWERS_KEPT)
         self._new_answer = asyncio.Event()
-        self._begun: dict[str, bool] = {}  # by ordered text, whether it has only been replayed
+        self._begun: set[str] = set()  # the ordered texts
         self._tracked: dict[tuple[int, str], tuple[str, int]] = {}  # by call and stored path: the path and time
         self._news: list[tuple[int, str]] = []
         self._gone: set[tuple[int, str]] | None = None
@@ -102,20 +100,12 @@ class RunCommands:
 
     # --- the model's orders -----------------------------------------------------------------------------------
 
-    def note_answer(
-        self,
-        recording: Recording,
-        so_far: Callable[[], tuple[str, bytes]] | None = None,
-        renamed: Json | None = None,
-    ) -> None:
-        """Notes a model's answer that the agent gets. ``so_far`` returns a live one's type and decoded content.
-
-        ``renamed`` is the entry that it gets in place of the stored one.
-        """
+    def note_answer(self, recording: Recording, so_far: Callable[[], tuple[str, bytes]] | None = None) -> None:
+        """Notes a model's answer that the agent gets. ``so_far`` returns a live one's type and decoded content."""
         known = next((each for each in self._answers if each.recording is recording), None)
         if known is None:
             self._has_lost_orders |= len(self._answers) == ANSWERS_KEPT and self._answers[0].orders is None
-            self._answers.append(_Answer(recording, so_far, renamed=renamed))
+            self._answers.append(_Answer(recording, so_far))
             self._new_answer.set()
         else:
             known.so_far = so_far
@@ -143,7 +133,6 @@ class RunCommands:
             return orders_in(*answer.so_far())
         if answer.orders is None:
             stored = await journal.read(answer.recording.outcome_at) if answer.recording.outcome_at else {}
-            stored = answer.renamed or stored
             headers, has_body = dict(stored.get("headers", ())), "text" in stored or "base64" in stored
             content = content_of(stored) if has_body else b""
             plain = decoded(content, headers.get("content-encoding", ""), ANSWER_BYTES_LIMIT) or b""
@@ -152,23 +141,18 @@ class RunCommands:
             self.servers.update(answer.orders.servers)
         return answer.orders
 
-    async def note_seen(self, journal: CallJournal, order: str) -> str:
+    async def note_seen(self, journal: CallJournal, order: str) -> None:
         """Notes that an ordered command has arrived. The next model call may overtake one in the background.
-
-        Returns:
-            The order as its model has written it, before this run's ids of jobs were put in.
 
         Raises:
             CallRefused, StoreError: the journal cannot be used.
         """
         for answer in reversed([*self._answers]):
-            if order in (new := (await self._orders(journal, answer)).calls):
+            if order in (await self._orders(journal, answer)).calls:
                 answer.seen.add(order)
                 if call := answer.overdue.pop(order, 0):
                     journal.append({"phase": CallPhase.FAILED, "call": call, "reason": SEEN_LATE})
-                old = (await self._orders(journal, _Answer(answer.recording))).calls if answer.renamed else new
-                return old[new.index(order)] if len(old) == len(new) else order
-        return order
+                return
 
     async def note_unordered(self, journal: CallJournal) -> None:
         """Notes a coding agent's shell that has no known order. It is housekeeping only if all orders are known.
@@ -197,13 +181,9 @@ class RunCommands:
         if self._maybe_unread and self.model_calls == 1:
             journal.append({"phase": CallPhase.FAILED, "call": self._maybe_unread, "reason": SEEN_LATE})
 
-    def note_begun(self, order: str, *, is_replayed: bool) -> None:
+    def note_begun(self, order: str) -> None:
         """Notes that an ordered command is run or replayed."""
-        self._begun[order] = is_replayed and self._begun.get(order, True)
-
-    def were_replayed(self, orders: Sequence[str]) -> bool:
-        """Returns whether the run has begun one of a tool call's commands, and has never run one of them live."""
-        return {self._begun[each] for each in orders if each in self._begun} == {True}
+        self._begun.add(order)
 
     async def note_bypassed(self, journal: CallJournal, prompt: object = None) -> None:
         """Journals the ordered commands that the sidecar has not seen.

@@ -8,15 +8,12 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Self
 
-from bridge.calls.identity.local_output import LocalOutput
 from bridge.calls.stored.ledger import DIVERGED, STORED_SESSION, WORKSPACE
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
 from bridge.steps.actions import Progress
-from bridge.steps.deploys import Deploys
 from bridge.steps.history import History
 from bridge.steps.kinds.lost_writes import ChangeCounter
-from bridge.steps.kinds.model import new_frames
 from bridge.steps.kinds.redis import MOVED, WrittenKeys
 from bridge.steps.kinds.secret import ProcessSecrets
 from bridge.steps.machine import TURN_END, Machine
@@ -44,11 +41,7 @@ class StepDriver:
 
     Attributes:
         commands: the run's commands.
-        deploys: the model calls of the agent's other versions.
         has_missed: the run has had a miss.
-        local_output: the varying values in the run's prompts.
-        frames: the texts that a coding agent puts around the results of commands.
-        last_uses: by such a value, the position of the last answer that uses it. None until it is needed.
         transactions: the run's ``RunTransactions``, once it has used a database.
         redis_servers: its ``kinds.redis.Server`` for each target.
         redis_keys: for each of those, the keys that earlier runs have written.
@@ -58,15 +51,12 @@ class StepDriver:
     """
 
     def __init__(
-        self, env: Environment, journal: CallJournal, history: History, commands: RunCommands, version: str,
-        *, resumes: Resumes,
-    ) -> None:  # fmt: skip
+        self, env: Environment, journal: CallJournal, history: History, commands: RunCommands, resumes: Resumes
+    ) -> None:
         self.resume, self.books = RunResume(env, resumes, journal, history), resumes.books
         self._env, self._journal, self._run, self.commands = env, journal, journal.run, commands
         self.history, self._machine = history, Machine(journal.run.task, history)
-        self.deploys, self.has_missed = Deploys(history, version), False
-        self.local_output, self.frames = LocalOutput(), new_frames()
-        self.last_uses: dict[str, int] | None = None
+        self.has_missed = False
         self.transactions: object = None
         self.redis_servers: dict[str, object] = {}
         self.redis_keys: dict[str, WrittenKeys] = {}
@@ -195,7 +185,6 @@ class StepDrivers:
     """Makes each run's driver when it is first needed.
 
     Args:
-        version: returns the agent's version; see ``bridge.steps.deploys``.
         own_writes: see ``Resumes``.
 
     Attributes:
@@ -205,11 +194,10 @@ class StepDrivers:
     """
 
     def __init__(
-        self, env: Environment, store: ResumeStore, sealer: Sealer, version: Callable[[], str] = str,
-        own_writes: Callable[[], OwnWrites] = dict,
-    ) -> None:  # fmt: skip
+        self, env: Environment, store: ResumeStore, sealer: Sealer, own_writes: Callable[[], OwnWrites] = dict
+    ) -> None:
         self.resumes = Resumes(env, store, sealer, own_writes)
-        self._env, self._store, self._sealer, self._version = env, store, sealer, version
+        self._env, self._store, self._sealer = env, store, sealer
         self.secrets, self.agent_side = ProcessSecrets(), env.agent_side
         self.change_counters = BoundedDict[str, ChangeCounter](RUNS_KEPT)
         self.adopted: dict[tuple[str, int], Json] = {}
@@ -239,9 +227,7 @@ class StepDrivers:
             history.waive(self._env.config.records)
             self._replaced_ids |= history.replaced_ids.effects
             history.replaced_ids.effects = self._replaced_ids
-            run.steps = StepDriver(
-                self._env, self.journal(run), history, self.commands(run), self._version(), resumes=self.resumes
-            )
+            run.steps = StepDriver(self._env, self.journal(run), history, self.commands(run), self.resumes)
         return run.steps
 
     async def of_run(self, run: Run) -> StepDriver:

@@ -322,7 +322,7 @@ class RunResume:
         may_retry = self._may_start_over() and not self._run.conversation.has_called_model
         if not may_retry or (requests := await self.requests()) is None:
             return False
-        run, due = self._run, requests.places.unopened(self.turn(requests))
+        run, due = self._run, filter(requests.task.is_exact, requests.places.unopened(self.turn(requests)))
         # In a replay, a framework may have stored a loop's end, and give that without asking its model.
         is_suspect = run.conversation.has_failed or self._history.resumes
         if not any(loop.uses_tools and (is_suspect or not loop.final_text) for loop in due):

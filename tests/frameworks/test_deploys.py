@@ -8,7 +8,6 @@ from dataclasses import replace
 
 import pytest
 
-from bridge.a2a.protocol.extension import REDEPLOYED
 from sidecar.testing.processes import wait_for
 from sidecar.testing.stage import Stage
 from tests.frameworks import wire
@@ -16,8 +15,6 @@ from tests.frameworks.catalog import AGENTS, LAUNCHED, frameworks
 from tests.frameworks.fake_model import REFERENCE, REPORT, TOOLS, Moment
 from tests.frameworks.launched import Launched
 from tests.frameworks.wire import TIMEOUT_S, answer, state
-
-INVOICE_STEP = TOOLS.index("send_invoice")
 
 
 def edit(directories, old, new):
@@ -57,9 +54,7 @@ async def test_a_deploy_repeats_no_effect_and_needs_no_review(framework, model, 
                 assert state(result) == "completed"
                 [invoice] = model.invoices
                 assert set(REFERENCE.findall(answer(result))) == {REFERENCE.search(invoice)[0]}
-                assert (REDEPLOYED in result.get("metadata", {})) == (step > INVOICE_STEP)
-                new = [call.step for call in model.calls if prompt in str(call.messages[0])]
-                assert new == [*range(INVOICE_STEP + 1 if step > INVOICE_STEP else 0, len(TOOLS))]
+                assert len(model.calls) == len(TOOLS)
                 paid.append(len(model.calls))
             assert not launched.logged("needs review")
     record_property("row", {"framework": framework.name, "deploys": len(paid), "paid calls": sum(paid)})

@@ -1,4 +1,4 @@
-"""The real clients of each API, under ``exec`` and against fake providers: killed, and replayed."""
+"""The real clients of each API, with the hook and against fake providers: killed, and replayed."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ ENDS = ("completed", "review", "failed")
 
 @pytest.fixture(scope="module")
 def site(model, tmp_path_factory):
-    """The fake providers, an MCP server, and two hosts with recording options and a launcher under ``exec``."""
+    """The fake providers, an MCP server, and two hosts with recording options and a launcher with the hook."""
     directory = tmp_path_factory.mktemp("model_clients")
     write_files(directory, ["localhost"])
     with ExitStack() as stack:
@@ -48,7 +48,7 @@ def site(model, tmp_path_factory):
                 "DHP_SIDECAR_RECORD_PORT": str(free_port()),
                 "XDG_STATE_HOME": str(home),
             }
-            under = [sys.executable, "-m", "sidecar.cli", "exec", "--"]
+            under = [sys.executable, "-m", "tests.integration.support.beside"]
             # As without the sidecar, the agent needs the servers' CA and a way past the launcher's proxy.
             own = {"NO_PROXY": "localhost,127.0.0.1", "SSL_CERT_FILE": str(directory / "ca.pem"), **record}
             own["REQUESTS_CA_BUNDLE"] = own["AWS_CA_BUNDLE"] = own["SSL_CERT_FILE"]

@@ -18,7 +18,6 @@ from bridge.a2a.protocol.extension import (
     BOUND_NOTICES,
     DISPLACED_FILES,
     IGNORED_FILES,
-    REDEPLOYED,
     REVIEW,
     UNREAD,
     UNSAVED_FILES,
@@ -36,10 +35,6 @@ RESTORED_TEXT = {
     REPLAY: "The agent had lost the earlier turns, and ran them again against their recordings.",
 }
 UNSAVED_TEXT = "The task's files are not protected. If its run is lost, it waits for a review."
-REDEPLOYED_TEXT = (
-    "The agent was deployed with other instructions during this conversation. The steps that were done keep the "
-    "model's earlier answers, and the new instructions apply from the next turn at the latest."
-)
 UNREAD_TEXT = "The agent's stored Task could not be read. Any output that the agent did not stream is missing."
 ASKED_AGAIN_TEXT = (
     "The task was run again and repeats a question that the client had already answered in the earlier run."
@@ -91,9 +86,7 @@ class Notices:
     __slots__ = ("_all", "_unsent", "displaced", "of_run")
 
     def __init__(self, metadata: Json, bound: Json) -> None:
-        self._all = {
-            key: metadata[key] for key in (*BOUND_NOTICES.values(), ASKED_AGAIN, REDEPLOYED) if key in metadata
-        }
+        self._all = {key: metadata[key] for key in (*BOUND_NOTICES.values(), ASKED_AGAIN) if key in metadata}
         self.of_run = {name: bound[name] for name in BOUND_NOTICES if name in bound}
         self._unsent = False
         self.displaced: Json | None = None
@@ -147,12 +140,6 @@ class Notices:
     def note_ignored(self, notice: Json) -> None:
         """Notes the git-ignored paths that the task's snapshots leave out."""
         self._all[IGNORED_FILES], self._unsent = notice, True
-
-    def note_redeployed(self, attempt: int) -> bool:
-        """Notes that a run is given an answer to older instructions. Returns whether that is new for the run."""
-        if is_new := bool(self._all.get(REDEPLOYED, {}).get("attempt") != attempt):
-            self._all[REDEPLOYED], self._unsent = {"attempt": attempt, "message": REDEPLOYED_TEXT}, True
-        return is_new
 
     def note_unread(self, attempt: int) -> None:
         """Notes that the task completes although the agent's stored Task could not be read."""

@@ -22,7 +22,6 @@ from bridge import step_kinds
 from bridge.calls.content.answers import without_ids
 from bridge.calls.content.lenient import parse_leniently
 from bridge.calls.identity import headers as known_headers
-from bridge.calls.identity import made_up, start_values
 from bridge.calls.identity.credentials import cookies_of, identity_of, shown_path
 from bridge.calls.identity.fresh import FRESH_HEADER, Fresh, masked, masked_metadata
 from bridge.calls.identity.principals import principal_of
@@ -56,8 +55,6 @@ _KEYED_HEADERS: Final = ("range", "soapaction", "x-amz-target", "x-http-method-o
 _PRESIGNED = re.compile(r"x-(amz|goog)-(signature|date|expires|security-token|signedheaders)", re.IGNORECASE)
 _BOUNDARY = re.compile(r'boundary="?([^";]+)"?', re.IGNORECASE)
 _PART_NAME = re.compile(rb'[; ]name="?([^";\r]+)')
-_ADK_QUOTE: Final = "BEGIN_QUOTED_AGENT_CONTENT"
-_ADOPTED = re.compile(rf"<<<{_ADK_QUOTE}>>>.*<<<END_QUOTED_AGENT_CONTENT>>>", re.DOTALL)
 _FIELD_BYTES: Final = 4096
 _OUTLINE_NODES: Final = 2048
 _OUTLINE_ITEMS: Final = 32
@@ -139,7 +136,6 @@ class Call:
         credentials: the names and values that ``caller_keys`` cover.
         private: the members of its body that are never stored.
         names: those under which it may be declared.
-        handles: the made-up values that the model may use, in order.
         parent: the step of the command that makes it, or 0.
     """
 
@@ -167,7 +163,6 @@ class Call:
     private: Collection[str] = ()
     parent: int = 0
     kind: StepKind = StepKind.HTTP
-    handles: Sequence[str] = ()
     names: Sequence[str] = field(default=(), repr=False)
 
     @property
@@ -232,23 +227,9 @@ class Call:
         body = masked_metadata(body, varying) if self.child else body
         return repr([self.address, self.headers, body, varying if is_hidden else ()])
 
-    @property
-    def may_show_start(self) -> bool:
-        """Whether it is a prompt whose process has read the clock at its start."""
-        return self.api in MODELS and not self.effect and bool(self.fresh.start_texts or self.fresh.start_readings)
-
-    def with_starts(self, starts: Sequence[start_values.Places]) -> list[Call]:
-        """Returns the prompts that earlier processes would have sent in its place."""
-        bodies = (start_values.as_recorded(self.content["body"], self.fresh, each) for each in starts)
-        return (
-            [replace(self, content=self.content | {"body": each}) for each in bodies]
-            if self.may_show_start
-            else []
-        )
-
-    def keys_without(self, earlier: Collection[str], starts: Sequence[start_values.Places] = ()) -> set[str]:
-        """See ``recorded_keys``."""
-        return recorded_keys(self, earlier, starts)
+    def keys_without(self, earlier: Collection[str]) -> set[str]:
+        """Returns the loose keys that earlier runs may have stored for it; see ``key_without_fresh``."""
+        return {key_without_fresh(self), key_without_fresh(self, earlier)}
 
 
 _NO_CONTEXT = CallContext()
@@ -316,8 +297,6 @@ def _described(  # noqa: PLR0913
     # An id in a tool's arguments may name another customer, so the operator's masks cover only prompts.
     if rules.masks and of_model and not is_effect:
         content["body"] = _masked(content["body"], rules.masks)
-    if of_model and not is_effect and isinstance(body, dict) and "tools" in body and _ADK_QUOTE.encode() in data:
-        content["body"] = content["body"] | {"tools": _without_adopted(content["body"]["tools"])}
     if content["body"] is not keyed:
         masked_key = _digest(content)
     tool = _tool(body) if api is Api.MCP_CALL else None
@@ -396,19 +375,17 @@ def is_declared(target: str, path: str, patterns: Sequence[str]) -> bool:
 
 
 def _with_loose_keys(call: Call) -> Call:
-    """Returns a call whose ``masked_key`` and ``header_keys`` leave out its fresh, volatile and made-up values."""
+    """Returns a call whose ``masked_key`` and ``header_keys`` leave out its fresh and volatile values."""
     if call.api not in MODELS or call.effect:
         return _without_fresh(call)
     stateless = is_stateless(call.context.url)
-    body, handles = made_up.plain_body(steady_body(call.api, call.content["body"]), is_stateless=stateless)
-    body = made_up.without_branch(body)
-    counted = made_up.plain_headers(steady_headers(call.headers), is_stateless=stateless)
+    body = steady_body(call.api, call.content["body"], is_stateless=stateless)
+    counted = steady_headers(call.headers, is_stateless=stateless)
     if (body, counted) != (call.content["body"], call.headers):
         content, header_keys = call.content | {"body": body}, _header_keys(counted, call.fresh)
         call = replace(
-            call, content=content, masked_key=_digest(content), headers=counted, header_keys=header_keys,
-            handles=handles,
-        )  # fmt: skip
+            call, content=content, masked_key=_digest(content), headers=counted, header_keys=header_keys
+        )
     return _without_fresh(call)
 
 
@@ -445,19 +422,6 @@ def key_without_fresh(call: Call, earlier: Iterable[str] = ()) -> str:
         parts[2] = masked_metadata(parts[2], texts) if call.child else parts[2]
         texts = [each for each in texts if re.fullmatch(MASKS["uuid"], each)]  # see ``steps.replaced_ids``
     return _digest(masked(parts, texts))
-
-
-def recorded_keys(call: Call, earlier: Collection[str], starts: Sequence[start_values.Places]) -> set[str]:
-    """Returns the loose keys that earlier runs may have stored for a call.
-
-    Args:
-        call: the call.
-        earlier: see ``key_without_fresh``.
-        starts: the texts that showed the starts of those runs' processes.
-    """
-    others = call.with_starts(starts)
-    keys = {key_without_fresh(each, texts) for each in (call, *others) for texts in {(), (*earlier,)}}
-    return keys | {_digest(each.content) for each in others}  # the key of a call that had no fresh value
 
 
 def caller_keys_after(call: Call, set_cookies: Iterable[str]) -> list[str]:
@@ -580,21 +544,6 @@ def _masked(value: object, masks: Sequence[re.Pattern[str]]) -> object:
         for mask in masks:
             value = mask.sub("\0", value)
     return value
-
-
-def _without_adopted(tools: object) -> object:
-    """Returns tool declarations as a new process of Google's ADK sends them.
-
-    A remote agent's tool has an empty description until the process first calls it, and then quotes its card's.
-    """
-    if isinstance(tools, list):
-        return mapped(tools, _without_adopted, _without_adopted)
-    if not isinstance(tools, dict):
-        return tools
-    is_adopted = _ADOPTED.fullmatch(str(tools.get("description")))
-    return {name: _without_adopted(each) for name, each in tools.items()} | (
-        {"description": ""} if is_adopted else {}
-    )
 
 
 def _digest(value: object, length: int = 32) -> str:

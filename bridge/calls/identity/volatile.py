@@ -1,16 +1,17 @@
 """The parts of a model call that differ in each process of an agent, and that do not change what it asks.
 
-These are session ids, cache keys, item ids, and the dates and timings in the texts of known agents. The keys of
-stored recordings depend on these rules, so new ones belong in ``made_up``.
+Session ids, cache keys and item ids are left out. The ids that pair tool calls with their results are numbered in
+their order, so two calls are equal only if one is a one-to-one renaming of the other. A prompt's text always
+counts. The keys of stored recordings depend on these rules.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from functools import partial
 from typing import Any, Final
 
+from bridge.calls.content.prompts import ID_MEMBERS, RESULT_MEMBERS
 from bridge.calls.services.apis import Api
 from bridge.incremental import mapped, selected
 from bridge.jsontext import Json, object_at
@@ -22,70 +23,47 @@ MEMBERS: Final = {
 }
 """The members that a provider uses only for routing and statistics. ``a.b`` is a nested member."""
 
-HEADERS: Final = {
-    "x-claude-code-(.+-id|prev-tool-durations)": (),
-    "x-codex-(.+-id|turn-.+|routing-hint)": ("session-id", "thread-id", "session_id", "conversation_id"),
-    "x-gemini-api-privileged-user-id": (),
-    "x-opencode-(.*session(-id)?|request)|x-session-affinity": ("x-session-id", "x-parent-session-id"),
-}
-"""An agent's own headers, and the common names that it sends with them. Elsewhere those may name stored state."""
-
-PROMPTS: Final = (
-    r"# Environment\nYou have been invoked .*?\nToday's date is ([\d-]{10})\.",  # Claude
-    r"<system-reminder>\n.*?# currentDate\nToday's date is ([\d-]{10})\.",  # Claude, in a user message
-    r"<environment_context>\n.*?<current_date>([\d-]{10})</current_date>",  # Codex
-    r"This is the Gemini CLI\. [^\n]*\nToday's date is ([^\n]{1,60}) \(formatted according to",
-    r"<system-reminder>\nThis is the Qwen Code\. [^\n]*\nToday's date is ([^\n]{1,60})\.\n",
-    r"<system-reminder>\nThe current date is: ([^\n]{1,60})\. Note: This is the authoritative",  # Qwen Code
-    # opencode, whose prompt begins differently for each model
-    r".*?\nYou are powered by the model [^\n]*\n[^\n]*\n<env>\n(?:  [^\n]*\n){1,8}  Today's date: ([\w ]{15})\n",
-    r"You are an expert coding assistant operating inside pi,.*?\nCurrent date: ([\d-]{10})\nCurrent working",
-)
-"""The beginnings of the messages in which an agent describes its environment. Each group is left out."""
-FRAMES: Final = (r"(?:Chunk ID: (\w+)\n|Exit code: -?\d+\n)?Wall time: ([\d.]+) seconds\n",)  # Codex
-"""The beginnings of a tool's ``output`` in OpenAI's Responses. Each group is left out."""
-
-_PROMPT = re.compile("|".join(PROMPTS), re.DOTALL)
-_FRAME = re.compile("|".join(FRAMES))
-_GEMINI_CALL_ID = re.compile(r".+-\d{13}-[0-9a-f]*")
+_ROUTING = re.compile(r"(.+-)?(affinity|routing-hint)(-id|-key)?")
+_OF_CLI = re.compile(r"x-(claude-code|codex|opencode|gemini-api-privileged)-.+")
+"""A CLI sends its whole conversation each time, whatever session these headers name."""
+_SESSION = re.compile(r"(.+[-_])?(session|conv|conversation|thread|task|turn|message|user_prompt)[-_]id")
 _WHOLE_ITEMS = re.compile(r"message|(function|custom_tool)_call(_output)?")
 _CONTENT: Final = frozenset({"content", "arguments", "input", "output"})
+_CONVERSATION: Final = ("system", "messages", "contents", "input", "content", "parts", "tool_calls", "request")
+_CALL_MEMBERS: Final = ("functionCall", "function_call", "toolUse")
+_CALL_TYPES: Final = ("tool_use", "function_call", "custom_tool_call")
+_RESULT_TYPES: Final = ("tool_result", "function_call_output", "custom_tool_call_output")
 
 
-def steady_headers(headers: Mapping[str, str]) -> Mapping[str, str]:
-    """Returns a model call's headers, by lower-case name, without the volatile ones."""
-    volatile = {
-        each
-        for pattern, others in HEADERS.items()
-        for name in headers
-        if re.fullmatch(pattern, name)
-        for each in (name, *others)
-    }
-    return {name: value for name, value in headers.items() if name not in volatile}
+def steady_headers(headers: Mapping[str, str], *, is_stateless: bool) -> dict[str, str]:
+    """Returns a model call's headers without routing ids, and for ``apis.is_stateless`` without session ids."""
+    is_stateless = is_stateless or any(map(_OF_CLI.fullmatch, headers))
+    volatile = (_ROUTING, _OF_CLI, _SESSION) if is_stateless else (_ROUTING,)
+    return {name: value for name, value in headers.items() if not any(form.fullmatch(name) for form in volatile)}
 
 
-def steady_body(api: Api, body: Any) -> Any:
+def steady_body(api: Api, body: Any, *, is_stateless: bool) -> Any:
     """Returns a model call's body without its volatile parts."""
     if not isinstance(body, dict):
         return body
     for path in MEMBERS.get(api, ()):
         body = _without(body, *path.split("."))
-    drops_ids = api is Api.OPENAI_RESPONSES and not refers_to_stored_items(body)
-    return body | {
-        name: mapped(body[name], (_steady_message, drops_ids), partial(_steady_message, drops_id=drops_ids))
-        for name in ("messages", "input", "contents")
-        if isinstance(body.get(name), list)
-    }
+    if _refers_to_stored_items(body):
+        return body
+    if api is Api.OPENAI_RESPONSES and isinstance(body.get("input"), list):
+        body = body | {"input": mapped(body["input"], _without_item_id, _without_item_id)}
+    is_wrapped = "contents" in object_at(body, "request")  # Gemini Code Assist
+    return _Renaming().part(_without_sessions(body) if is_stateless or is_wrapped else body)
 
 
 def _without(value: Json, name: str, *rest: str) -> Json:
     if not rest:
-        return {each: member for each, member in value.items() if each != name}
+        return {other: member for other, member in value.items() if other != name}
     return value | {name: _without(value[name], *rest)} if isinstance(value.get(name), dict) else value
 
 
-def refers_to_stored_items(body: Json) -> bool:
-    """Whether the provider has a part of the conversation, so that an item's id may stand for content."""
+def _refers_to_stored_items(body: Json) -> bool:
+    """Whether the provider has a part of the conversation, so that an id may stand for content."""
     items = body["input"] if isinstance(body.get("input"), list) else ()
     return bool(body.get("previous_response_id") or body.get("conversation") or selected(items, _is_reference))
 
@@ -94,34 +72,53 @@ def _is_reference(item: object) -> bool:
     return (object_at(item).get("type") or "item_reference") == "item_reference" and "role" not in object_at(item)
 
 
-def _steady_message(message: Any, *, drops_id: bool) -> Any:
-    if not isinstance(message, dict):
-        return message
-    kind = str(message.get("type", "message"))
-    if drops_id and _WHOLE_ITEMS.fullmatch(kind) and not _CONTENT.isdisjoint(message):
-        message = _without(message, "id")
-    if kind.endswith("call_output") and isinstance(message.get("output"), str):
-        return message | {"output": _masked(message["output"], _FRAME)}
-    if message.get("role") not in ("user", "system", "developer"):
-        return message
-    return message | {name: _steady_part(message[name]) for name in ("content", "parts") if name in message}
+def _without_item_id(item: Any) -> Any:
+    is_whole = _WHOLE_ITEMS.fullmatch(str(object_at(item).get("type", "message")))
+    return _without(item, "id") if is_whole and not _CONTENT.isdisjoint(object_at(item)) else item
 
 
-def _steady_part(part: Any) -> Any:
-    if isinstance(part, list):
-        return [*map(_steady_part, part)]
-    if isinstance(part, str):
-        return _masked(part, _PROMPT)
-    if isinstance(text := object_at(part).get("text"), str):
-        return part | {"text": _masked(text, _PROMPT)}
-    # Gemini CLI makes up an id for the result of a call that had none.
-    if _GEMINI_CALL_ID.fullmatch(str(object_at(part, "functionResponse").get("id"))):
-        return _without(part, "functionResponse", "id")
-    return part
+def _without_sessions(members: Json) -> Json:
+    return {
+        name: _without_sessions(value) if name in ("metadata", "request") and isinstance(value, dict) else value
+        for name, value in members.items()
+        if not _SESSION.fullmatch(name) or name.startswith(("previous", "parent"))
+    }
 
 
-def _masked(text: str, beginning: re.Pattern[str]) -> str:
-    found = beginning.match(text)
-    for start, end in reversed(found.regs[1:]) if found else ():
-        text = text if start < 0 else f"{text[:start]}\0{text[end:]}"
-    return text
+class _Renaming:
+    """Numbers the tool calls of one request. It follows only the protocols' own members, never a tool's data."""
+
+    def __init__(self) -> None:
+        self._numbers: dict[str, str] = {}
+
+    def part(self, value: Any) -> Any:
+        if isinstance(value, list):
+            return mapped(value, _Renaming, self.part, self._numbers)
+        if not isinstance(value, dict) or _is_reasoning(value):
+            return value
+        if value.get("type") in _CALL_TYPES or "arguments" in object_at(value, "function"):
+            return self._call(value)
+        if value.get("type") in _RESULT_TYPES or value.get("role") == "tool":
+            return self._result(value)
+        for names, change in ((_CALL_MEMBERS, self._call), (RESULT_MEMBERS, self._result)):
+            value = value | {name: change(value[name]) for name in names if isinstance(value.get(name), dict)}
+        return value | {name: self.part(value[name]) for name in _CONVERSATION if name in value}
+
+    def _call(self, call: Json) -> Json:
+        if not (member := _id_member(call)):
+            return call
+        return call | {member: self._numbers.setdefault(call[member], f"\0{len(self._numbers)}")}
+
+    def _result(self, result: Json) -> Json:
+        if not (member := _id_member(result)):
+            return result
+        return result | {member: self._numbers.get(result[member], result[member])}
+
+
+def _is_reasoning(part: Json) -> bool:
+    """Whether a part holds the model's thoughts. They are signed, and must go back to it unchanged."""
+    return part.get("thought") is True or any(word in str(part.get("type")) for word in ("thinking", "reasoning"))
+
+
+def _id_member(value: Json) -> str:
+    return next((name for name in ID_MEMBERS if isinstance(value.get(name), str)), "")

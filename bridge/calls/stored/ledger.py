@@ -7,8 +7,7 @@ may hold a secret are encrypted together in ``sealed``.
   the same call. If the agent gave that call up, or it may have happened, the retry is a new call, which
   ``replaces`` it. With ``origin``, the effect may be another task's, and is in the journal of each task that may
   have made it. Its ``request`` is described in ``requests``. With ``optional``, a re-run need not make it.
-  ``bridge.steps.deploys`` describes ``deploy`` and ``outdated``, and ``bridge.step_kinds`` its ``kind``.
-  ``identity.start_values`` describes ``started``.
+  No run is given the recordings that it lists as ``outdated``. ``bridge.step_kinds`` describes its ``kind``.
 - ``held``: the call was not sent, and waits for an operator.
 - ``answer``: the complete answer, or with ``omitted`` the reason why it is not stored. A stream that goes on after
   its content is complete is stored ``again`` at its end. A command that ``left_nothing`` has changed no file.

@@ -1,7 +1,6 @@
 """Stored requests: their form without credentials, the ``request`` member of an intent, and their diff.
 
-The member is only for people to read. No rule of replay depends on it, so a sidecar that does not know it loses
-nothing.
+Steps match by their keys. Only a resume and ``test`` read the member.
 """
 
 from __future__ import annotations
@@ -17,7 +16,6 @@ from typing import Any, Final, NamedTuple
 from bridge.calls.content.answers import without_ids
 from bridge.calls.identity.credentials import redact, redacted_address, secrets_of, without_secrets
 from bridge.calls.identity.keys import Call, multipart_fields
-from bridge.calls.identity.made_up import plain_body, plain_headers
 from bridge.calls.identity.volatile import steady_body, steady_headers
 from bridge.calls.services.apis import MODELS, Api
 from bridge.calls.stored.deltas import Delta, DeltaWriter, Text, text_at, text_digest
@@ -73,9 +71,9 @@ class StoredRequest(NamedTuple):
         """Returns the request without a model call's volatile parts, which would only clutter a diff."""
         if api not in MODELS:
             return self
-        body = plain_body(steady_body(Api(api), self.body), is_stateless=False)[0]
+        body = steady_body(Api(api), self.body, is_stateless=False)
         text = write(body).decode() if isinstance(body, dict) else self.text
-        return self._replace(headers=plain_headers(steady_headers(self.headers), is_stateless=False), text=text)
+        return self._replace(headers=steady_headers(self.headers, is_stateless=False), text=text)
 
 
 class RequestWriter:

@@ -6,12 +6,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from bridge.calls.content.answers import request_ids, with_ids
-from bridge.calls.identity import listings
 from bridge.calls.identity.credentials import holds_secret, secrets_of
 from bridge.calls.identity.headers import IDEMPOTENCY_KEYS, REQUEST_IDS, SESSION_HEADER
 from bridge.calls.identity.keys import Call, caller_keys_after
 from bridge.calls.services.apis import MODELS, Api
-from bridge.calls.stored.handles import used_in
 from bridge.calls.stored.ledger import content_members
 from bridge.jsontext import Json, object_at
 from bridge.secret_names import SECRET_STORE, is_secret_header
@@ -74,10 +72,6 @@ def stored_answer(  # noqa: PLR0913
     (private if is_secret else public).update(content_members(content))
     if private and not is_secret and all(each in clear or each[0] == "set-cookie" for each in kept):
         public["lacks_only_cookies"] = True
-    if used := used_in(call.handles, dict(headers).get("content-type", ""), decoded):
-        public["handles"] = used
-    if any(rests := listings.rests(call.body)):
-        public["listings"] = rests
     if ids := request_ids(call.body):
         public["request_ids"] = ids
     if keys := caller_keys_after(call, (value for name, value in headers if name == "set-cookie")):

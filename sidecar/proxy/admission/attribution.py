@@ -373,7 +373,7 @@ class Attribution:
         """Returns the run with a token if it has ended a turn, and its task waits for the client."""
         return self._runs.waiting.get(token)
 
-    async def note_hook(self, token: str, pid: int, calls_ms: list[int] | None = None) -> Json:
+    async def note_hook(self, token: str, pid: int) -> Json:
         """Takes a hook's report that its process has received a run's message, and returns the answer.
 
         With ``again`` in the answer, the hook reports every message. With ``strict``, it fails a use whose report
@@ -382,17 +382,12 @@ class Attribution:
         Args:
             token: the run's token.
             pid: the id of the process, or 0 if the hook gives none.
-            calls_ms: the times of the run's newest calls, if the process has had the run before.
         """
-        if calls_ms is not None:
-            self._agent.call_times[token] = calls_ms
         is_known = pid and self._env.is_supervised
         admission = await self._agent.workers.admit(token, pid) if is_known else Admission.ALWAYS
         await self._note_hooked(token)
         if admission is Admission.REFUSED:
             return {"refused": True, "again": True}
-        if not self._env.is_supervised:  # the agent may outlive this sidecar, and the next one must hear it too
-            return {"again": True}
         strict = {"strict": True} if self.needs_reports(token) else {}
         return strict | ({"again": True} if admission is Admission.ONCE else {})
 
@@ -469,9 +464,7 @@ class Attribution:
                 "such a call, and needs a review after such an effect. %s each A2A request's DHP-Run header to "
                 "the calls made for it. This is logged once",
                 reason,
-                "Copy"
-                if self._env.config.has_keeper
-                else "Start the agent with dhp-sidecar run -- or exec, or copy",
+                "Copy" if self._env.config.has_keeper else "Start the agent with dhp-sidecar run --, or copy",
             )
         return Origin(runs)
 

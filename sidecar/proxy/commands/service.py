@@ -324,13 +324,12 @@ class Commands:
     ) -> Plan:
         env, steps, ask = start.env, recorder.steps, self.side.ask
         order = orders[orderer] if orderer is not None else next(iter(orders.values()), "")
-        recorded = order
         if orderer is not None:
-            recorded = await steps.commands(orderer).note_seen(steps.journal(orderer), order)
+            await steps.commands(orderer).note_seen(steps.journal(orderer), order)
         named = wrapper_paths(script_of(start.arguments), order) if order else []
         directory = self._config.workspace.relative(start.directory, self.side.directory)
         absent = await ask(files.absent, named) if named else []
-        identity = _identity(start, recorded, absent, directory, is_of_coder=is_of_coder)
+        identity = _identity(start, order, absent, directory, is_of_coder=is_of_coder)
         named = await ask(files.resolved, named) if named else []
         temporary = await ask(leftovers.temporary_directories, env.get("TMPDIR", ""))
         variables = self.shells.plain(env) if order or "DHP_PROXY" not in env else self.shells.dormant(env)

@@ -451,7 +451,7 @@ class CommandSession(LocalPerformer):
         self._step, self._journal, self.call, self.token = step, step.journal, live.recording.call, step.run.token
         commands = self._recorder.steps.commands(step.run)
         commands.running.add(self)
-        commands.note_begun(self._plan.order, is_replayed=False)
+        commands.note_begun(self._plan.order)
         self._model_calls, self._steps = commands.model_calls, commands.steps
 
     async def _start_runner(self, journal: CallJournal | None) -> None:
@@ -629,7 +629,7 @@ class CommandSession(LocalPerformer):
         """Restores what a command has left. Returns why its recording cannot be used, or ""."""
         commands = self._recorder.steps.commands(journal.run)
         if "given" in stored:
-            commands.note_begun(self._plan.order, is_replayed=False)
+            commands.note_begun(self._plan.order)
             return ""
         result, _, content = Result.parse(content_of(stored))
         if (files := journal.run.files) is not None:  # the observer took these paths for saved ones
@@ -664,7 +664,7 @@ class CommandSession(LocalPerformer):
         if action is Reuse.DISCARD:
             await self._forget_failed_calls(journal, recording, result)
             return reason
-        commands.note_begun(self._plan.order, is_replayed=True)
+        commands.note_begun(self._plan.order)
         return ""
 
     async def _forget_failed_calls(self, journal: CallJournal, recording: Recording, result: Result) -> None:

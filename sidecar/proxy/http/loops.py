@@ -10,6 +10,7 @@ from bridge.calls.content.streams import events_of
 from bridge.calls.stored.ledger import content_of
 from bridge.jsontext import write
 from bridge.resume.loops import OTHER
+from bridge.resume.places import differ_in_instructions
 from bridge.resume.plan import MEMORY
 from bridge.resume.requests import Match, RunRequests
 from bridge.resume.transcript import TOOL_MEMBERS, Reply, Transcript
@@ -25,6 +26,7 @@ class LoopCall:
 
     Attributes:
         place: the recording that it takes by its place, or 0.
+        outdated: the recordings that it has given up.
         read: returns the live answer once it is whole.
     """
 
@@ -35,6 +37,7 @@ class LoopCall:
         self._is_signed = dict(step.request.headers).get("authorization", "").startswith("AWS4-")
         self._requests: RunRequests | None = None
         self._is_spliced, self.place = False, 0
+        self.outdated: list[int] = []
         self.read: Callable[[], Reply | None] = lambda: None
 
     @property
@@ -74,7 +77,28 @@ class LoopCall:
             self.place = due.call
             self._history.place(step.identity, due.call)
             step.follows_skip = requests.places.follows_skip(due.call)
-            step.driver.deploys.note_placed(self._history.unused[due.call], step.call)
+
+    async def take_despite_instructions(self) -> None:
+        """Lets a call without a place take the one recording that differs from it only in its instructions.
+
+        Without tools, it may be a side call with another purpose. So it takes only a recording that an effect or
+        a question has followed. Otherwise its intent gives up the rest as ``outdated``, and it is no miss.
+        """
+        step, request, history = self._step, self._request, self._history
+        if request is None or self._requests is None:
+            return
+        fitting = []
+        for recording in history.near(step.identity):
+            intent = await step.journal.read(recording.call)
+            if differ_in_instructions(step.call.differences(intent.get("outline", {})), request):
+                fitting.append(recording)
+        if len(fitting) != 1:
+            return
+        if request.tools or fitting[0].call not in (unsettled := history.unsettled()):
+            history.place(step.identity, fitting[0].call)
+        else:
+            history.outdate(unsettled)
+            self.outdated, step.run.has_diverged = unsettled, True
 
     def note_replay(self, recording: Recording) -> None:
         """Notes that the call is given a recorded answer."""
@@ -94,8 +118,8 @@ class LoopCall:
         if self._request is None or self._requests is None:
             return
         match = Match.PLACE if self.place == recording.call else Match.LOOSE
-        if recording.key == step.call.key or (match is Match.LOOSE and step.call.handles):
-            match = Match.EXACT  # the model must know the handles as they are now
+        if recording.key == step.call.key:
+            match = Match.EXACT
         step.run.rehearsal.has_differed |= match is not Match.EXACT
         keeps_settings = recording.label != step.call.label
         self._requests.note_taken(recording.call, self._request, match, keeps_settings=keeps_settings)

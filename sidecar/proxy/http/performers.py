@@ -13,14 +13,13 @@ from bridge.calls.spend import is_paid_for, job_of, model_of, resembles_model_ca
 from bridge.calls.stored.storage import fits_request
 from bridge.jsontext import write
 from bridge.steps import actions as do
-from bridge.steps.kinds import model
 from bridge.steps.model import Ending
 from bridge.steps.records import Recording
 from sidecar.proxy.http.exchange import Exchange, SharedHttpState
 from sidecar.proxy.http.loops import LoopCall, reply_in
 from sidecar.proxy.messages import Reply, Request, Response, Send, forward, single_chunk, with_header
 from sidecar.proxy.outbound.children import ChildCall, with_aliases
-from sidecar.proxy.replay import deploys, local_output, replies
+from sidecar.proxy.replay import replies
 from sidecar.proxy.replay.secret_reuse import watched_reply
 from sidecar.proxy.steps import LiveStep, OnStatus, OpenStep, Performer, StepRequest
 from sidecar.recording.driver import PendingStep
@@ -124,9 +123,7 @@ class HttpPerformer(Performer):
             step.driver.history.note_lost_cookies(step.call.target)
         if "headers" in stored and not fits_request(stored, dict(self.request.headers)):
             return None
-        if (renamed := replies.with_handles(step.call, stored)) is None:
-            return None
-        step.stored, paid = renamed, stored.get("copied", stored)
+        paid = stored.get("copied", stored)
         self._shared.children.note_replay(self.request, step.journal, recording.call)
         return {"usage": paid.get("usage", (0, 0))} | ({"meter": paid["meter"]} if "meter" in paid else {})
 
@@ -189,7 +186,7 @@ class HttpPerformer(Performer):
 
 
 class ModelPerformer(HttpPerformer):
-    """Performs a model call. Its prompt may match a recording loosely, and its tool calls may start commands."""
+    """Performs a model call. It may take a recording by its place, and its tool calls may start commands."""
 
     _loop: LoopCall
 
@@ -203,29 +200,20 @@ class ModelPerformer(HttpPerformer):
         self._loop = LoopCall(step)
         await self._loop.begin()
         self.MAY_BE_NEW = self._loop.is_in_resume
-        if not self._loop.place:
-            await self._match_loosely(step)
-        return overspent
-
-    async def _match_loosely(self, step: OpenStep) -> None:
         history = step.driver.history
-        await local_output.match(step.journal, step.driver, step.call)
-        if history.unused and history.find(step.identity) is None:
+        if not self._loop.place and history.unused and history.find(step.identity) is None:
             self._loop.take_place()
-        if not self._loop.place:
-            await deploys.match(step.journal, step.driver, step.call)
+            if not self._loop.place:
+                await self._loop.take_despite_instructions()
+        return overspent
 
     async def load(self, step: OpenStep, recording: Recording) -> Json | None:
         """See ``Performer.load``."""
-        stored, on_deploy = step.stored, step.run.owner.on_deploy
         if (members := await super().load(step, recording)) is None:
             return None
         self._loop.note_replay(recording)
         if _may_order(step):
-            step.driver.commands.note_answer(recording, renamed=None if step.stored is stored else step.stored)
-        if recording.call in step.driver.deploys.passed and on_deploy is not None:
-            members["other_instructions"] = True
-            on_deploy()
+            step.driver.commands.note_answer(recording)
         return members
 
     async def prepare(self, step: OpenStep, verdict: do.Prepare) -> bool:
@@ -239,13 +227,11 @@ class ModelPerformer(HttpPerformer):
         return False
 
     def annotate(self, step: OpenStep, intent: Json) -> Json:
-        """See ``Performer.annotate``. It adds the keys for the loose matches."""
-        call, output, frames = step.call, step.driver.local_output, step.driver.frames
-        intent = intent | model.steady_members(output, call) | model.frame_members(output, frames, call)
-        intent |= model.start_members(step.driver.history, call)
-        intent |= step.driver.deploys.members(frames.without_values(output.without_values(call)[0])[0])
+        """See ``Performer.annotate``."""
+        call = step.call
         names = {"api": call.api, "model": model_of(call)} if step.is_own else {}
-        intent = super().annotate(step, intent | names)
+        outdated = {"outdated": self._loop.outdated} if self._loop.outdated else {}
+        intent = super().annotate(step, intent | names | outdated)
         return intent | (self._loop.members(intent) if step.is_own else {})
 
     async def perform(self, live: LiveStep) -> None:

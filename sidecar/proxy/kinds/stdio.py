@@ -43,7 +43,7 @@ log = logging.getLogger(__name__)
 
 POLL_S = 0.5
 RECONNECT_S = 2.0
-"""After the sidecar's start, the relays of an agent under ``exec`` get this long to connect again."""
+"""After the sidecar's start, the relays of an attached agent get this long to connect again."""
 CANCELLED_S = 2.0
 """A server need not answer a cancelled call, so it gets only this long."""
 LISTING_S = 10.0

@@ -10,8 +10,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 VERIFY_NOTHING = "none"
-PUBLIC_CAS_MIN = 50
-"""The lists of public CAs have over a hundred."""
 
 
 class Trust(NamedTuple):
@@ -55,13 +53,8 @@ class Trust(NamedTuple):
         """
         if value == VERIFY_NOTHING:
             return cls(verify=False)
-        path = Path(value)  # an agent under exec may be in another container
+        path = Path(value)  # an attached agent may be in another container
         return cls((value,), partial_chain=True) if path.is_absolute() and (is_remote or path.exists()) else None
-
-    def with_sidecars_cas(self) -> Trust:
-        """Adds the sidecar's own CAs, unless the client has narrowed its trust to a few."""
-        is_general = any(each.count(b"-----BEGIN ") >= PUBLIC_CAS_MIN for each in self.texts)
-        return self._replace(system=True) if is_general else self
 
     def new_context(self) -> ssl.SSLContext:
         """Returns a client's TLS context. CAs that cannot be read are not trusted."""

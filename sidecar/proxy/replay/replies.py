@@ -5,34 +5,15 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Mapping
 from http import HTTPStatus
 
-from bridge.calls.identity import listings
 from bridge.calls.identity.keys import Call
-from bridge.calls.stored import handles
-from bridge.calls.stored.ledger import content_members, content_of
+from bridge.calls.stored.ledger import content_of
 from bridge.calls.stored.storage import echoed_content, echoed_headers
-from bridge.jsontext import object_at
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
 from sidecar.proxy.messages import Response, UpstreamFailed, single_chunk, without
 from sidecar.records import Json
 from sidecar.util.encoding import decoded
 
 _REPLAYED = ("dhp-replayed", "true")
-
-
-def with_handles(call: Call, stored: Json) -> Json | None:
-    """Returns a stored answer with the handles of a new request, or None if it does not fit that request."""
-    if "listings" in stored and not listings.agree(stored["listings"], call.body):
-        return None
-    if not (new := handles.replacements(stored.get("handles", ()), call.handles)):
-        return stored
-    headers = dict(stored["headers"])
-    plain = decoded(content_of(stored), headers.get("content-encoding", ""), ANSWER_BYTES_LIMIT) or b""
-    if handles.has_other_role(new, object_at(call.content, "body"), headers.get("content-type", ""), plain):
-        return None
-    if (content := handles.renamed(new, headers.get("content-type", ""), plain)) is None:
-        return None
-    rest = {name: value for name, value in stored.items() if name not in ("text", "base64")}
-    return rest | content_members(content) | {"headers": without(stored["headers"], "content-encoding")}
 
 
 def whole_response(call: Call, method: str, sent: Mapping[str, str], stored: Json) -> Response:

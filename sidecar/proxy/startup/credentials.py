@@ -1,8 +1,8 @@
 """The proxy's secret, and the CA with which it reads HTTPS calls.
 
 For an agent that the sidecar starts, both are new at every start and stay in memory. An attached agent outlives
-its sidecar, so they are stored where only the sidecar reads them. Otherwise the proxy shares their files with
-``dhp-sidecar exec``. Either process may start first, so each creates those that are missing.
+its sidecar, so they are stored where only the sidecar reads them. Without a keeper they are stored too, since the
+user has told the agent to trust that CA.
 """
 
 from __future__ import annotations

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import secrets
 import ssl
 import subprocess
@@ -101,18 +100,6 @@ _DEFAULT_ADDRESSES = {
 }
 
 
-def fingerprint(url: str) -> str:
-    """Returns a digest by which ``exec`` recognizes a route's URL. The URL itself may hold a secret."""
-    return sha256(url.encode(errors="replace")).hexdigest()
-
-
-def masked_url(url: str) -> str:
-    """Returns a stand-in for a route's URL that shows only its provider, and whether it has a path."""
-    parts = urlsplit(url)
-    host = next((each.host for each in PROVIDERS if each.host and parts.netloc.endswith(each.host)), "invalid")
-    return f"https://hidden.{host.lstrip('.')}{'/hidden' if parts.path else ''}"
-
-
 def unrecorded_hosts(record: RecordOptions, env: Mapping[str, str], control_port: int) -> list[RecordedHost]:
     """Returns the operator's exceptions, the servers of credentials, and the sidecar's control port."""
     own = [RecordedHost(name, control_port) for name in ("127.0.0.1", "localhost") if control_port]
@@ -123,19 +110,9 @@ def unrecorded_hosts(record: RecordOptions, env: Mapping[str, str], control_port
 # The addresses of model providers.
 
 
-def route_variables(
-    record: RecordOptions, env: Mapping[str, str], fingerprints: Mapping[str, str] | None = None, prefix: str = ""
-) -> dict[str, str]:
-    """Returns the variables that point model clients at the routes.
-
-    Args:
-        record: the proxy's options.
-        env: the agent's variables so far.
-        fingerprints: those of the routes' URLs, if ``record`` has only their stand-ins.
-        prefix: see ``Routes``.
-    """
+def route_variables(record: RecordOptions, env: Mapping[str, str], prefix: str = "") -> dict[str, str]:
+    """Returns the variables that point model clients at the routes. ``prefix`` is as in ``Routes``."""
     upstreams = record.upstreams()
-    fingerprints = fingerprints or {name: fingerprint(url) for name, url in upstreams.items()}
     local = {name: f"http://127.0.0.1:{record.port}{prefix}/{name}" for name in upstreams}
     found = {f"DHP_RECORD_{name.upper().replace('-', '_')}_URL": url for name, url in local.items()}
     for provider in PROVIDERS:
@@ -154,7 +131,7 @@ def route_variables(
             choices = [
                 local[name] + (rest or suffix)
                 for name in (*by_name, *upstreams)
-                if (rest := _path_under(fingerprints[name], current)) is not None
+                if (rest := _path_under(upstreams[name], current)) is not None
             ]
             choices += [
                 local[name] + suffix + ("" if urlsplit(upstreams[name]).path else path)
@@ -177,9 +154,9 @@ def _selects_vertex(env: Mapping[str, str]) -> bool:
 
 
 def _path_under(base: str, url: str) -> str | None:
-    """Returns the part of ``url`` that follows the URL with the fingerprint ``base``, or None."""
-    ends = (each.start() for each in re.finditer(r"[/?#]|\Z", url))
-    return next((url[end:] for end in ends if fingerprint(url[:end]) == base), None)
+    """Returns the part of a URL that follows another URL, or None if it is not below that."""
+    rest = url.removeprefix(base)
+    return rest if url.startswith(base) and rest[:1] in ("", "/", "?", "#") else None
 
 
 def provider_variables(routes: Routes, env: Mapping[str, str]) -> dict[str, str]:
@@ -242,20 +219,14 @@ def proxy_variables(
         ConfigError: a file cannot be read or written.
     """
     proxy = f"http://{grant.userinfo}@127.0.0.1:{routes.port}"
-    if offline:
-        direct = []
-    elif EVERY_HOST in routes.hosts:  # the sidecar applies the user's NO_PROXY; some clients cannot parse IPv6
-        direct = [str(each) for each in credential_hosts(env) if ":" not in each.name]
-    else:
-        listed = f"{env.get('no_proxy', '')},{env.get('NO_PROXY', '')},localhost,127.0.0.1,::1"
-        items = dict.fromkeys(listed.replace(",", " ").split())
-        direct = [each for each in items if not any(_exempts(each, host) for host in routes.hosts)]
+    # The sidecar applies the user's NO_PROXY. Some clients cannot parse IPv6 there.
+    direct = [] if offline else [str(host) for host in credential_hosts(env) if ":" not in host.name]
     found = {"HTTP_PROXY": proxy, "HTTPS_PROXY": proxy, "NO_PROXY": ",".join(direct)}
     found |= {name.lower(): value for name, value in found.items()}
     sources = {variable: ca_files(variable, env, grant.user) for variable in TRUST_VARIABLES}
     # Node and Bun add this file to their own CAs, and a long one slows their start.
     sources[ADDED_CAS] = (env[ADDED_CAS],) if Path(env.get(ADDED_CAS, "")).is_file() else ()
-    if sys.platform == "linux" and EVERY_HOST in routes.hosts and not env.get(GIT_CA_FILE):
+    if sys.platform == "linux" and not env.get(GIT_CA_FILE):
         # The file would override every http.sslCAInfo, whereas git adds a directory's CAs to that one's.
         del sources[GIT_CA_FILE]
         found[GIT_CA_DIRECTORY] = str(_git_directory(grant, env))
@@ -341,15 +312,6 @@ def trusted_files(env: Mapping[str, str]) -> Sequence[str]:
     """Returns the files of CAs that some client in this environment trusts, besides the system's."""
     public = [] if env.get("SSL_CERT_FILE") else [certifi.where()]
     return [*dict.fromkeys(filter(None, map(env.get, TRUST_VARIABLES))), *public]
-
-
-def _exempts(entry: str, host: RecordedHost) -> bool:
-    """Whether an item of ``NO_PROXY`` would let calls to a recorded host bypass the proxy."""
-    try:
-        domain = RecordedHost.parse(entry.lstrip("*.")).name
-    except ValueError:
-        return entry == "*"
-    return f".{host.name}".endswith(f".{domain}") or host.covers(domain, host.port or 0)
 
 
 def trust_bundle(grant: Grant, sources: Sequence[str]) -> Path:

@@ -44,13 +44,10 @@ class Jvms:
 
     Args:
         dialer: the sidecar's own.
-        certificate: that of the proxy's CA, in PEM.
-        private: the agent has a keeper. Otherwise its processes are not told apart, and all have id 0.
     """
 
-    def __init__(self, dialer: Dialer, certificate: bytes, *, private: bool) -> None:
-        self._certificate = b"".join(certificate.split())
-        self._dialer, self._private = dialer, private
+    def __init__(self, dialer: Dialer) -> None:
+        self._dialer = dialer
         self._announced = BoundedDict[tuple[int, str], Dialer](ANNOUNCED_MAX)
         self._open_proxies = BoundedDict[tuple[str, str], bool](ANNOUNCED_MAX)
         self._tickets = weakref.WeakValueDictionary[str, Ticket]()
@@ -70,9 +67,7 @@ class Jvms:
             proxy = UserProxy.parse(url) if (url := report.get("proxy", "")) else None
         except ValueError:
             raise Refusal(400, "proxy_bad_request", "the JVM's proxy is not a host and a port") from None
-        dialer = self._dialer.trusting(self._trust(cas))
-        if proxy or self._private:  # beside the agent, the operator may have given a proxy only to the sidecar
-            dialer = dialer.through(proxy)
+        dialer = self._dialer.trusting(_trust_in(cas)).through(proxy)
         if dialer.permits is None:  # no call may get past a test
             if "own_trust" in report:
                 return "the JVM checks revocation, or has a security provider or trust store that cannot be used"
@@ -115,12 +110,7 @@ class Jvms:
         """
         if (found := self._tickets.get(_TICKET + ticket)) is None:
             raise Refusal(400, "proxy_bad_request", "the JVM's ticket belongs to no open connection")
-        found.trust = self._trust(cas)
-
-    def _trust(self, cas: bytes) -> Trust:
-        """An operator who has added the proxy's CA to a trust store leaves verifying to the sidecar's CAs too."""
-        has_ours = not self._private and self._certificate and self._certificate in b"".join(cas.split())
-        return _trust_in(cas)._replace(system=bool(has_ours))
+        found.trust = _trust_in(cas)
 
 
 @lru_cache(CONTEXTS_MAX)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -142,8 +141,6 @@ class LocalAgent:
         refused_runs: the tokens of its runs that the proxy has refused a call for want of an owner. Such a run may
             fail for that reason alone, so it is run again instead of being reattached to.
         saving_refusals: lets one call at a time store them.
-        call_times: by token, a hook's report of when a run has made its newest calls, in Unix milliseconds.
-        proxy_since_ms: a time at which this process's proxy was listening already.
     """
 
     def __init__(self, env: Environment, link: AgentLink) -> None:
@@ -158,8 +155,6 @@ class LocalAgent:
         self.protected_until = 0.0
         self.refused_runs = BoundedDict[str, None](REFUSED_RUNS_MAX)
         self.saving_refusals = asyncio.Lock()
-        self.call_times = BoundedDict[str, list[int]](REFUSED_RUNS_MAX)
-        self.proxy_since_ms = time.time_ns() // 1_000_000
         self.restoring = WeakValueDictionary[str, asyncio.Lock]()
         self.interrupted = BoundedDict[str, int](REFUSED_RUNS_MAX)
         self._process: AgentProcess | None = None

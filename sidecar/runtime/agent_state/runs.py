@@ -285,7 +285,6 @@ class OwnerCallbacks:
         should_go_on: returns whether a re-run would repeat unrecorded work, and the run still has its network.
         holds_effects: stops the run for a review and returns True, if ``Environment.doubt_of`` has a doubt.
         on_children: called when ``CallLedger.waits_for`` may have changed.
-        on_deploy: called when the run is given an answer to other instructions. None if that must not happen.
         has_slot: waits some seconds for the slot of a run whose children have ended; returns whether it may go on.
         blocks_child: returns whether a child with this group and context would wait for the run's directory.
     """
@@ -297,7 +296,6 @@ class OwnerCallbacks:
     should_go_on: Callable[[], bool] = bool
     holds_effects: Callable[[], Awaitable[bool]] = _never
     on_children: Callable[[], None] = lambda: None
-    on_deploy: Callable[[], None] | None = None
     has_slot: Callable[[float], Awaitable[bool]] = _needs_no_slot
     blocks_child: Callable[[str, str], bool] = lambda _group, _context: False
 

@@ -29,7 +29,6 @@ from bridge.a2a.turns.resume import (
     resume_message,
     unary_message,
 )
-from bridge.calls.identity.attribution import RUN_HEADER
 from bridge.lifecycle.chosen_ids import chosen_id, public_id
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import DEQUEUED
@@ -478,11 +477,6 @@ class TaskAgentClient(StoredHeaders):
                 self._agent.stores_results = True
             return task
         return await self.get(agent_task, history=history)
-
-    async def show_token(self, agent_task: str, token: str) -> None:
-        """Sends the agent a request that changes nothing, and has a run's token. Raises the link's errors."""
-        headers = {**self._task_headers(), RUN_HEADER: token}
-        await self._agent.link.get(agent_task, headers, tenant=self._tenant, history=False)
 
     async def cancel(self, agent_task: str) -> Json | None:
         """Cancels a run. Returns None if it is unknown or not cancelable. Raises the link's errors."""

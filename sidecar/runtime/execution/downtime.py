@@ -1,37 +1,30 @@
-"""Gathers the evidence for ``bridge.run.downtime``, when a sidecar reattaches to a run without a keeper."""
+"""Decides whether a run that has outlived its sidecar may have met a failure that only the sidecar's death caused.
+
+Without a keeper, an agent goes on while its proxy is down, and its calls fail. What it makes of that must not
+become the task's result, so such a run is given up, and the task runs again.
+"""
 
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, FAILED
-from bridge.run.downtime import Downtime
-from sidecar.errors import AgentError
+from bridge.journal import Kind
 from sidecar.ports import EntryReader
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.runs import token_of_run
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.execution.calls import TaskAgentClient
 from sidecar.runtime.journals.journal import OwnedJournal, entries_of
-from sidecar.util.background import fair_timeout
 
 log = logging.getLogger(__name__)
-
-FIRST_ASK_S = 1.0
-"""An agent that blocks in a call answers only after the reattachment, for which that call waits."""
 
 
 class DowntimeCheck:
     """Adds a task's run to ``LocalAgent.refused_runs`` if its calls may have failed for want of a sidecar."""
 
-    def __init__(
-        self, env: Environment, agent: LocalAgent, store: EntryReader, journal: OwnedJournal,
-        client: TaskAgentClient,
-    ) -> None:  # fmt: skip
-        self._env, self._agent, self._store, self._journal, self._client = env, agent, store, journal, client
-        self._downtime: Downtime | None = None  # until it is judged
-        self._has_asked, self._doubted = False, ""
+    def __init__(self, env: Environment, agent: LocalAgent, store: EntryReader, journal: OwnedJournal) -> None:
+        self._env, self._agent, self._store, self._journal = env, agent, store, journal
+        self._was_down, self._doubted = False, ""
 
     @property
     def is_in_doubt(self) -> bool:
@@ -42,55 +35,29 @@ class DowntimeCheck:
     def _token(self) -> str:
         return token_of_run(self._journal.task_id, self._journal.handoff.attempts)
 
-    async def before_attach(self, agent_task: str) -> None:
-        """Asks the hook before any further call of the run can go out."""
-        config, journal, self._downtime = self._env.config, self._journal, None
-        if self._env.is_supervised or not config.recording or not self._env.may_repeat(journal.handoff):
+    async def before_attach(self) -> None:
+        """Finds out whether another sidecar has served the run last."""
+        env, journal, self._was_down = self._env, self._journal, False
+        if env.is_supervised or not env.config.recording or not env.may_repeat(journal.handoff):
             return
-        downtime = Downtime()
         async for entry in entries_of(self._store, journal.task_id):
-            if entry.fence != journal.fence:
-                downtime.apply(entry)
-        if downtime.session not in ("", journal.fence.session):
-            self._downtime, self._has_asked = downtime, False
-            with suppress(TimeoutError):
-                async with fair_timeout(FIRST_ASK_S):
-                    await self._ask_hook(downtime, agent_task)
+            if entry.fence != journal.fence and entry.kind in (Kind.BOUND, Kind.CALL):
+                self._was_down = entry.fence.session != journal.fence.session
 
-    async def before_accepting(self, agent_task: str, state: str) -> None:
+    def before_accepting(self, state: str) -> None:
         """Completes the check, once the agent has shown its Task in this state."""
-        if self._downtime is not None and not self._has_asked:
-            await self._ask_hook(self._downtime, agent_task)
-        downtime, self._downtime = self._downtime, None
+        was_down, self._was_down = self._was_down, False
+        if not was_down:
+            return
         handoff = self._journal.handoff
         # An agent that is not known to use the proxy would repeat unrecorded work, perhaps for no reason.
         uses_proxy = handoff.coverage.is_hooked or (handoff.calls is not None and handoff.calls.has_calls)
-        if downtime is not None and (state in ENDS_STREAM if uses_proxy else state == FAILED):
-            self._give_up("may have failed")
-        elif downtime is not None:
+        if state in ENDS_STREAM if uses_proxy else state == FAILED:
+            self._agent.refused_runs[self._token] = None
+            self._log("is given up, because one of its calls may have failed while the sidecar was down")
+        else:
             self._doubted = self._token
-            self._log("goes on, and no hook tells whether one of its calls has failed while the sidecar was down")
-
-    async def _ask_hook(self, downtime: Downtime, agent_task: str) -> None:
-        """A hook reports each request that has a run's token, before its server gets that."""
-        handoff, agent = self._journal.handoff, self._agent
-        if handoff.coverage.is_hooked:
-            with suppress(AgentError):
-                await self._client.show_token(agent_task, self._token)
-        self._has_asked = True
-        if (calls_ms := agent.call_times.pop(self._token, None)) is None:
-            return
-        # A standby's proxy is not the one that this agent calls.
-        until_ms = agent.proxy_since_ms if agent.proxy_since_ms > downtime.since_ms else self._env.clock.wall_ms()
-        has_programs = handoff.calls is not None and any(verb == "started" for verb, _ in handoff.calls.outside)
-        if has_failed := downtime.has_failed_call(calls_ms, until_ms):
-            self._give_up("has failed")
-        if has_failed or (has_failed is False and not has_programs):  # the hook does not see a program's calls
-            self._downtime = None
-
-    def _give_up(self, how: str) -> None:
-        self._agent.refused_runs[self._token] = None
-        self._log(f"is given up, because one of its calls {how} while the sidecar was down")
+            self._log("goes on, although one of its calls may have failed while the sidecar was down")
 
     def _log(self, text: str) -> None:
         log.warning("task %s: its run %s", self._journal.task_id, text, extra=self._journal.log_extra())

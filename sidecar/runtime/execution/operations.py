@@ -166,7 +166,7 @@ class AgentOperations:
             self._agent.unrecorded.note_sent(journal)
             await self._look_up_references()
             if self._is_takeover:
-                await self._downtime.before_attach(relay.ids.agent_task)
+                await self._downtime.before_attach()
         if not await journal.may_act():
             return on.Fenced()
         self._requests.record_takeover(request)
@@ -268,8 +268,6 @@ class AgentOperations:
             run.uses.note_call = self._agent.unrecorded.note_call
             run.processes.has_died, run.owner.holds_effects = self._has_died, partial(self._holds_effects, run)
             run.halting |= self._was_refused_a_call()
-            if not self._journal.handoff.fork:
-                run.owner.on_deploy = lambda: self.relay.note_redeployed()  # noqa: PLW0108 - it changes
 
     async def _holds_effects(self, run: Run) -> bool:
         handoff = self._journal.handoff
@@ -583,7 +581,7 @@ class AgentOperations:
             return await self._task_missing(supported=True)
         if state_of({"task": task}) not in ENDS_STREAM and (await self._has_lost_worker() or self._has_died()):
             return on.ReadFailed(on.ReadError.UNAVAILABLE, "the agent's store shows a run that died with it")
-        await self._downtime.before_accepting(relay.ids.agent_task, state_of({"task": task}) or "")
+        self._downtime.before_accepting(state_of({"task": task}) or "")
         if self._was_refused_a_call():
             return _CALL_REFUSED
         if operation.checks and not await self._check_task(task):

@@ -68,7 +68,6 @@ class Rehearsal:
     ) -> None:  # fmt: skip
         self._env, self._agent, self._link, self._runs = env, agent, agent.link, runs
         self._headers, self._tenant = headers, relay.viewer.caller.tenant
-        self._on_deploy = None if relay.journal.handoff.fork else relay.note_redeployed
         self._process, self._on_turn = agent.process, on_turn
         self._is_fork = relay.journal.handoff.has_own_context
         self._turn_began = 0.0
@@ -89,7 +88,6 @@ class Rehearsal:
         ids = IdMap(public_id(task.task_id), context.public_context, "", context.agent_context)
         ids.others, self.has_played = context.others, True
         async with self._runs.rehearsal(task.task_id, [turn.params["message"] for turn in task.turns]) as run:
-            run.owner.on_deploy = self._on_deploy
             prepare(run)
             if self._runs.outputs is not None:
                 await self._runs.outputs.prepare(run, self._link.refused_at if self._env.is_supervised else 0)

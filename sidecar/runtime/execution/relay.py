@@ -29,7 +29,6 @@ from bridge.a2a.reconciliation.notices import (
     ASKED_AGAIN_TEXT,
     AUTO,
     OTHER_AGENT,
-    REDEPLOYED_TEXT,
     REPLAY,
     TRANSCRIPT,
     UNPROTECTED_FILES_TEXT,
@@ -258,11 +257,6 @@ class Relay:
     def note_ignored(self, notice: Json) -> None:
         """Notes the git-ignored paths that are not saved. The task's next status carries the notice."""
         self._notices.note_ignored(notice)
-
-    def note_redeployed(self) -> None:
-        """Notes that the run is given an answer to older instructions. The next status carries the notice."""
-        if self._notices.note_redeployed(self.journal.handoff.attempts):
-            log.info("task %s: %s", self.journal.task_id, REDEPLOYED_TEXT, extra=self.journal.log_extra())
 
     def note_displaced(self, notice: Json | None) -> None:
         """Notes the changes that restores have undone and the run has not made again, for the turn's end."""

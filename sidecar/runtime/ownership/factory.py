@@ -90,7 +90,7 @@ class OwnerFactory:
             requests=RequestBuilder(env, agent, journal, shown),
             output=TaskOutput(env, store, self._hub, self._scheduler.reruns, journal, viewer),
             restorer=ConversationRestorer(env, agent, self._runs, store, lookup, journal, viewer.caller),
-            downtime=DowntimeCheck(env, agent, store, journal, client), workspace=workspace,
+            downtime=DowntimeCheck(env, agent, store, journal), workspace=workspace,
         )  # fmt: skip
         redirect = partial(redirect_first_message, store, self._sweep_requested)
         driver = RunDriver(

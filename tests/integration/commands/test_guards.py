@@ -14,7 +14,6 @@ import pytest
 
 from sidecar import worker
 from sidecar.agent_side.shells import interpreter
-from sidecar.testing.processes import free_port
 from sidecar.util import host
 from tests.integration.commands.conftest import HERE
 from tests.integration.support import commands
@@ -92,19 +91,6 @@ async def test_an_agent_gives_no_orders_by_any_way_and_its_worker_works(bench, h
         for path, status in (("/v1/handoffs", 200), ("/console", 401), ("/production", 401)):
             response = await bench.stage.web.get(url + path, headers={"Authorization": f"Bearer {given}"})
             assert response.status_code == status
-
-
-async def test_an_agent_under_exec_gives_no_orders_and_inherits_no_secret(stage):
-    port = free_port()
-    sidecar = stage.sidecar("http://127.0.0.1:" + str(free_port()), record="a=http://a.invalid", record__port=port)
-    sidecar.probe = f"{sidecar.control}/healthz"
-    await stage.ready()
-    script = f"env; env -i {post(sidecar.control + '/drain')}"
-    done = await commands.command(
-        "exec", "--record-port", port, "--", "sh", "-c", script, DHP_SIDECAR_CLUSTER_SECRET=SECRET,
-        XDG_STATE_HOME=stage.directory,
-    )  # fmt: skip
-    assert ("from_agent" in done.out, SECRET in done.out) == (True, False)
 
 
 async def start_as_nobody(bench, *options, **more):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bridge.a2a.protocol.extension import REDEPLOYED, RESTORED
+from bridge.a2a.protocol.extension import RESTORED
 from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
 from tests.integration.launch.conftest import Launched
@@ -104,9 +104,10 @@ def project(stage):
         yield Project(stage, world)
 
 
+@pytest.mark.parametrize("options", [[], ["--no-record-requests"]], ids=["requests", "digests"])
 @pytest.mark.parametrize("how", matrix(["kill", "term"]))
-async def test_steps_that_are_done_stay_done_and_later_ones_use_the_new_instructions(project, how):
-    await project.start("--conversation-restore", "replay")
+async def test_steps_that_are_done_stay_done_and_later_ones_use_the_new_instructions(project, how, options):
+    await project.start(*options)
     await project.reaches(await project.say("talker pay", contextId="talk"))
     await project.reaches(waiting := await project.say("waiting pay ask"), "INPUT_REQUIRED")
     await project.reaches(answered := await project.say("answered ask"), "INPUT_REQUIRED")
@@ -118,7 +119,6 @@ async def test_steps_that_are_done_stay_done_and_later_ones_use_the_new_instruct
     await project.say("yes pay", taskId=waiting)
     later = await project.say("again", contextId="talk")
     views = [await project.reaches(each, text=TWO) for each in (running, waiting, answered, later, fresh)]
-    assert [REDEPLOYED in each.get("metadata", {}) for each in views] == [True] * 4 + [False]
     assert views[3]["metadata"][RESTORED]["mode"] == "replay"
     assert {name: (project.prompts(name), project.payments(name)) for name in EXPECTED} == EXPECTED
 
@@ -132,8 +132,7 @@ EXPECTED = {
 }
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize("last", [ONE, TWO, THREE])
+@pytest.mark.parametrize("last", matrix([ONE, TWO, THREE], ci=[TWO]))
 async def test_a_task_outlives_a_further_kill_deploy_or_rollback(project, last):
     project.edit('    if (DIRECTORY / "hold").exists():', "    if (DIRECTORY / tool).exists():")
     (project.stage.directory / "stay").touch()
@@ -164,27 +163,6 @@ async def test_new_code_gets_no_old_approval_and_makes_no_other_effect(project):
     [because] = (await project.review(running))["because"]
     assert because.endswith("amount has 20 where it had 10")
     assert (project.payments("waiting"), project.payments("running")) == (0, 1)
-
-
-@pytest.mark.matrix
-async def test_a_prompt_that_drifts_with_a_restart_keeps_its_review_which_names_the_difference(project):
-    project.edit("    return PROMPT", """\
-    memory = DIRECTORY / "memory.json"
-    memory.write_text(str(count := int(memory.read_text()) + 1 if memory.exists() else 1))
-    (DIRECTORY / "script.py").write_text(f"print({count})")
-    return f"{PROMPT} This is request {count} of today.\"""")  # fmt: skip
-    project.edit("use(tool, name))", 'use(tool, answer["content"]))')  # the model's answer decides the payment
-    await project.start()
-    task = await project.say("running pay hold")
-    project.edit("AMOUNT = 10", "AMOUNT = 10")  # a checkout that changes nothing
-    await project.restart(1)
-
-    first = (await project.review(task))["because"][0]
-    assert (
-        'the system prompt has "This is request 3 of today." where it had "This is request 1 of today."' in first
-    )
-    assert first in await project.command("review", "show", task)
-    assert [path for _, path, *_ in project.world.seen].count("/pay") == 1
 
 
 @pytest.mark.matrix

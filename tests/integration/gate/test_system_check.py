@@ -4,7 +4,6 @@ import asyncio
 import os
 import re
 import socket
-import sys
 from pathlib import Path
 from textwrap import dedent
 
@@ -12,8 +11,8 @@ import psutil
 import pytest
 
 from bridge.a2a.protocol.extension import FORGOTTEN
-from sidecar.testing.processes import Process, free_port, wait_for
-from tests.integration.launch.conftest import Attached, Launched
+from sidecar.testing.processes import free_port, wait_for
+from tests.integration.launch.conftest import Attached
 from tests.integration.local.test_protection import REVIEW, review_of
 from tests.matrix import matrix
 
@@ -93,33 +92,16 @@ async def test_a_recorded_function_and_another_programs_file_are_not_charged(gat
     assert (await gated.protection(seen)).verdict == "protected"
 
 
-@pytest.mark.parametrize("shape", matrix(["exec", "attached"], ["exec"]))
-async def test_an_agent_that_runs_apart_is_checked_too(gated, shape):
-    stage, port, proxy = gated.stage, free_port(), free_port()
+async def test_an_agent_that_runs_apart_is_checked_too(gated):
+    stage, port = gated.stage, free_port()
     table = "db = __import__('sqlite3').connect('shop.db', isolation_level=None, check_same_thread=False)"
     agent = [*gated.agent(at_start=f"{KEPT}; {table}; db.execute('create table t (a)')"), stage.directory]
     agent = ["env", f"LOCAL_AGENT_PORT={port}", *agent]
-    if shape == "attached":
-        gated.sidecar = Attached(stage, agent, ["--store", stage.store_url])
-    else:
-        options = [
-            "--store",
-            stage.store_url,
-            "--agent",
-            f"http://127.0.0.1:{port}",
-            "--record-hosts",
-            "a.invalid",
-        ]
-        gated.sidecar = Launched(stage.directory, "run", (), [*options, "--record-port", proxy])
-        words = map(str, [sys.executable, "-m", "sidecar.cli", "exec", "--record-port", proxy, "--", *agent])
-        variables = {"XDG_STATE_HOME": str(stage.directory)}
-        stage.processes += [gated.sidecar, Process("exec", words, variables, stage.directory, gated.sidecar.probe)]
+    gated.sidecar = Attached(stage, agent, ["--store", stage.store_url])
     await stage.ready()
 
     assert await gated.judged("db.execute('select * from t')") == CLEAN
-    assert await gated.judged("db.execute('insert into t values (1)')") == (
-        NOT_RECORDED if shape == "exec" else CLEAN
-    )
+    assert await gated.judged("db.execute('insert into t values (1)')") == CLEAN
     assert [await gated.judged(each) for each in WRITES.values()] == [NOT_RECORDED] * 2
 
 

@@ -216,34 +216,3 @@ async def test_a_chat_cannot_send_a_secret_that_was_replayed_to_a_task(world):
     assert (await world.finish(task, "holder")).state is State.COMPLETED
     assert (await world.web.post(f"{world.url}/chat", content="thief key")).text != "done"
     assert not world.paths("thief")
-
-
-@pytest.mark.matrix
-@pytest.mark.parametrize("language", AGENTS)
-async def test_a_chat_is_foreign_under_exec_too_and_a_cap_does_not_count_it(tmp_path, language):
-    requests, port, proxy = [], free_port(), free_port()
-
-    async def shop(exchange):
-        requests.append(exchange.path)
-        await exchange.head(200, "application/json")
-        paid = b'{"model": "gpt-4o", "usage": {"prompt_tokens": 9000000, "completion_tokens": 1}}'
-        await exchange.chunk(paid if exchange.path.endswith("/completions") else b"{}")
-        await exchange.end()
-
-    async with staged(tmp_path) as stage, RawAgent(shop) as target, httpx.AsyncClient(trust_env=False) as web:
-        stage.store_url, url = f"sqlite:///{tmp_path}/dhp-sidecar/journal.db", f"http://127.0.0.1:{port}"
-        options = ["--agent", url, "--record-port", proxy, "--record-hosts", target.url.removeprefix("http://")]
-        sidecar = Launched(tmp_path, "run", (), [*options, "--max-usd", "1"])
-        (tmp_path / "own").mkdir()
-        words = [sys.executable, "-m", "sidecar.cli", "exec", "--record-port", proxy, "--"]
-        words += ["env", "-C", tmp_path / "own", *AGENTS[language], port, target.url, 0, sys.executable]
-        variables = {"XDG_STATE_HOME": str(tmp_path)}
-        stage.processes += [sidecar, Process("exec", map(str, words), variables, tmp_path, sidecar.probe)]
-        await stage.ready()
-        world = World(stage=stage, sidecar=sidecar, requests=requests, web=web)
-
-        task = await world.begin("capped own_direct wait model")
-        await world.post(f"{url}/chat", "spender model model pay program")
-        assert (await world.finish(task, "capped")).state is State.COMPLETED
-        assert "/pay/capped" in (stored := await world.stored(task))
-        assert "spender" not in stored

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from bridge.a2a.protocol.extension import REDEPLOYED
 from tests.integration.support.origin import Handler, origin
 
 HEAD = """
@@ -75,10 +74,9 @@ async def test_drift_keeps_its_review_and_the_review_names_it(local, world, is_d
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("options", [[], ["--no-record-requests"]], ids=["stored", "not stored"])
-async def test_parallel_sub_agents_get_their_own_answers_or_a_review(local, world, options):
+async def test_parallel_sub_agents_whose_instructions_all_change_need_a_review(local, world):
     shutil.copy(Path(__file__).with_name("agent.py"), agent := local.stage.directory / "agent.py")
-    await local.start([sys.executable, agent], *options)
+    await local.start([sys.executable, agent])
     seen = local.send(f"URL = {world.url!r}", HEAD, """
         roles = ["the optimist, who sees chances", "the pessimist, who fears risks"][:: -1 if IS_RESTARTED else 1]
         answers = {each: ask(system=f"You are {each}." + " Be brief." * IS_RESTARTED) for each in roles}
@@ -88,10 +86,7 @@ async def test_parallel_sub_agents_get_their_own_answers_or_a_review(local, worl
     await local.holding(seen)
     agent.write_text(agent.read_text() + "# a new release\n")
     await local.kill_agent(seen)
-    if options:
-        assert (await local.review(seen))["because"][0].endswith("it differs at $.messages[0].content")
-    else:
-        assert (await local.result(seen), len(world.seen)) == ("None", 3)
+    assert "the system prompt has" in (await local.review(seen))["because"][0]
 
 
 @pytest.mark.matrix
@@ -116,4 +111,3 @@ async def test_a_node_agent_keeps_its_steps_when_an_imported_prompt_changes(loca
     await local.kill_agent(seen)
     assert await local.result(seen) == "None"
     assert [b"Be brief." in body for *_, body in world.seen] == [False, False, False, True]
-    assert REDEPLOYED in (await local.stage.task(local.sidecar, seen.task_id))["metadata"]

@@ -16,7 +16,7 @@ import pytest
 
 from bridge.a2a.protocol.extension import UNRECORDED
 from bridge.lifecycle.handoff import Handoff
-from sidecar.testing.processes import free_port, wait_for
+from sidecar.testing.processes import wait_for
 from tests.integration.local.conftest import AGENT, SLOW_S
 
 UNHOOKED = [sys.executable, "-S", AGENT[1]]
@@ -234,29 +234,3 @@ async def test_a_standby_asks_after_a_sidecar_that_records_nothing(local, counte
     agent.kill()
     review = await review_of(local, seen.task_id)
     assert (review["places"], review["unobserved"], store.count) == ([store.address], True, 1)
-
-
-@pytest.mark.matrix
-async def test_under_exec_only_the_run_that_outlived_its_sidecar_is_not_observed(local):
-    stage, port, hosts = local.stage, free_port(), "127.0.0.1:9"
-    recording = [
-        "--record-port",
-        str(port),
-        "--record-hosts",
-        hosts,
-        "--record-directory",
-        str(stage.directory / "ca"),
-    ]
-    _, sidecar = start_beside(
-        stage, sys.executable, "-m", "sidecar.cli", "exec", *recording, "--", unrecorded="review",
-        record_port=port, record__hosts=hosts, record__directory=stage.directory / "ca",
-    )  # fmt: skip
-    await stage.ready()
-    lost = stage.send(sidecar, "hold()")
-    await wait_for(lambda: lost.frames, SLOW_S, "it has begun")
-    sidecar.kill()
-    await stage.restart(sidecar)
-    assert (await review_of(local, lost.task_id))["unobserved"]
-
-    await local.result(later := stage.send(sidecar, "pass"))
-    assert await protection_of(local, later) == ("protected", [])

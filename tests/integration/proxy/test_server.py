@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gzip
 import json
-import os
 import socket
 import ssl
 import subprocess
@@ -75,10 +74,12 @@ def running(tmp_path_factory):
         # The sidecar must ignore a proxy variable that names itself.
         sidecar = SidecarProcess("sidecar", options, directory, env={**trusted, "HTTPS_PROXY": url})
         try:
-            subprocess.run([*EXEC, "--record-port", str(port), "--", "true"], check=True)  # waits for the sidecar
+            with httpx.Client(
+                transport=httpx.HTTPTransport(retries=8), timeout=60
+            ) as web:  # waits for the sidecar
+                ca = web.get(f"{url}/ca.pem").text
             yield SimpleNamespace(
-                url=url, port=port, plain=plain, secure=secure, unlisted=unlisted, trusted=trusted,
-                ca=httpx.get(f"{url}/ca.pem").text,
+                url=url, port=port, plain=plain, secure=secure, unlisted=unlisted, trusted=trusted, ca=ca
             )  # fmt: skip
         finally:
             sidecar.kill()
@@ -227,12 +228,6 @@ def test_a_tunnel_serves_only_its_own_host(proxy):
     assert not proxy.plain.seen
 
 
-def test_the_root_shows_no_upstream_url(proxy):
-    shown = httpx.get(proxy.url).json()["record"]
-    assert shown["routes"] == "openai=https://hidden.invalid/hidden,down=https://hidden.invalid"
-    assert "/v1" not in json.dumps(shown)
-
-
 def test_the_ca_is_limited_to_the_recorded_hosts(proxy):
     extensions = x509.load_pem_x509_certificate(proxy.ca.encode()).extensions
     constraints = extensions.get_extension_for_class(x509.NameConstraints).value
@@ -240,54 +235,9 @@ def test_the_ca_is_limited_to_the_recorded_hosts(proxy):
     assert {str(each.value) for each in constraints.excluded_subtrees} == {"0.0.0.0/0", "::/0"}
 
 
-# --- exec -----------------------------------------------------------------------------------------------------
-
-
-AGENT = """
-import os, sys, urllib.request, httpx, requests
-for url in (os.environ["OPENAI_BASE_URL"], *sys.argv[1:]):
-    print(*(get(url).headers.get("content-encoding") for get in (httpx.get, requests.get, urllib.request.urlopen)))
-"""
-
-
-def test_an_agent_under_exec_is_recorded_and_still_reaches_other_hosts(proxy):
-    env = {"PATH": os.environ["PATH"], "NO_PROXY": "localhost", **proxy.trusted}
-    env["REQUESTS_CA_BUNDLE"] = env["SSL_CERT_FILE"]  # as without the sidecar, requests ignores the latter
-    with origin(Tool) as other:
-        urls = [each.url for each in (proxy.plain, proxy.secure, proxy.unlisted, other)]
-        command = [*EXEC, "--record-port", str(proxy.port), "--", sys.executable, "-c", AGENT, *urls]
-        done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
-    assert done.stdout.split() == ["gzip", "gzip", "None"] * 5, done.stderr
-    assert not any("proxy-authorization" in headers for _, _, headers, _ in other.seen)
-
-
-def test_exec_recognizes_an_upstream_in_a_variable_without_the_sidecars_files(proxy, tmp_path):
-    env = {"PATH": os.environ["PATH"], "OLLAMA_HOST": f"{proxy.plain.url}/v1/team"}
-    options = ["--record-port", str(proxy.port), "--record-directory", str(tmp_path)]
-    shown = subprocess.check_output([*EXEC, *options, "--", "printenv", "OLLAMA_HOST"], env=env, text=True)
-    assert shown == f"{proxy.url}/openai/team\n"
-
-
-def test_exec_needs_no_sidecar_and_becomes_the_command():
-    port = free_port()
-    script = 'trap "exit 7" TERM; echo $$ $ANTHROPIC_BASE_URL "$1"; read line'
-    options = ["--record", f"anthropic=http://127.0.0.1:{free_port()}", "--record-port", str(port)]
-    command = [*EXEC, *options, "--", "sh", "-c", script, "sh", "--help"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as agent:
-        assert agent.stdout.readline() == f"{agent.pid} http://127.0.0.1:{port}/anthropic --help\n"
-        agent.terminate()
-        assert agent.wait(WAIT_S) == 7
-
-
 @pytest.mark.parametrize(
-    ("arguments", "status", "text"),
-    [
-        (["--", "no-such-command"], 127, "cannot run"),
-        (["--"], 2, "needs a command"),
-        (["--record-hosts", "localhost:1", "--", "true"], 2, "does not record every"),
-    ],
+    ("arguments", "text"), [(["--", "true"], "needs --attach"), (["--attach", "shared", "--"], "needs a command")]
 )
-def test_exec_explains_why_it_starts_nothing(proxy, arguments, status, text):
-    command = [*EXEC, "--record-port", str(proxy.port), *arguments]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert (done.returncode, text in done.stderr) == (status, True)
+def test_exec_explains_why_it_starts_nothing(arguments, text, tmp_path):
+    done = subprocess.run([*EXEC, *arguments], capture_output=True, text=True, check=False, cwd=tmp_path)
+    assert (done.returncode, text in done.stderr) == (2, True)

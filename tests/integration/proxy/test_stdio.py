@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from bridge.lifecycle.handoff import Handoff
-from sidecar.testing.processes import Process, free_port, wait_for
+from sidecar.testing.processes import free_port, wait_for
 from tests.integration.launch.conftest import Launched, running
 from tests.integration.support import commands
 from tests.integration.support.commands import command
@@ -160,42 +160,6 @@ async def test_a_server_of_the_python_sdk_keeps_its_state(stage):
     await kill_and_go_on(sidecar)
     assert await result(seen) == "a|a,b"
     assert len(sidecar.notes("add")) == 2
-
-
-@pytest.mark.sampled
-@pytest.mark.matrix
-async def test_under_exec_the_agent_may_start_first_and_its_server_outlives_the_sidecar(stage, program):
-    port, directory = free_port(), stage.directory
-    record = {"record": f"unused=http://127.0.0.1:{free_port()}", "record_port": free_port()}
-    flags = ["--record", record["record"], "--record-port", record["record_port"], "--record-directory", directory]
-    command = [sys.executable, "-m", "sidecar.cli", "exec", *flags, "--", *program, directory, port, *SERVER]
-    agent = Process(
-        "agent", map(str, command), {}, directory, f"http://127.0.0.1:{port}/.well-known/agent-card.json"
-    )
-    agent.directory, agent.notes = directory, lambda what: Launched.notes(agent, what)
-    stage.processes.append(agent)
-    stage.ready_s = SLOW_S
-    await stage.ready()
-    sidecar = stage.sidecar(f"http://127.0.0.1:{port}", **record, record__directory=directory)
-    await stage.ready()
-    seen = stage.send(sidecar, "look=a add=a hold add=b")
-    await noted(agent, "hold", 1)
-    assert ["effect" in each for each in await intents(stage, seen.task_id)] == [False, True]
-    sidecar.kill()
-    agent.kill()
-    (directory / "go").touch()
-    await stage.restart(agent)
-    await stage.restart(sidecar)
-
-    async def done():
-        return (await stage.task(sidecar, seen.task_id))["status"]["state"] == "TASK_STATE_COMPLETED"
-
-    await wait_for(done, SLOW_S, "the task is completed")
-    assert (await stage.task(sidecar, seen.task_id))["artifacts"][0]["parts"][0]["text"] == "0 items|a|a,b"
-    agent.kill()
-    old, new = agent.notes("server")
-    await ended([new])
-    os.kill(old["pid"], signal.SIGKILL)  # it waits for the conversation's next task
 
 
 @pytest.mark.matrix

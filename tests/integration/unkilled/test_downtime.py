@@ -1,7 +1,6 @@
-"""Under ``exec``, what a run has made of its sidecar's death does not become the task's result."""
+"""Without a keeper, what a run has made of its sidecar's death does not become the task's result."""
 
 import json
-import shutil
 import sys
 
 import pytest
@@ -10,28 +9,17 @@ from sidecar.testing.processes import Process, free_port, wait_for
 from tests.integration.launch.conftest import Launched
 from tests.integration.support.scripted import COMPLETED
 from tests.integration.unkilled.conftest import HERE
-from tests.matrix import matrix
-
-AGENTS = {
-    "python": [sys.executable, HERE / "agent.py"],
-    "node": ["node", HERE / "agent.cjs"],
-    "no hook": ["env", "-u", "PYTHONPATH", sys.executable, HERE / "agent.py"],
-}
 
 
-async def start(world, agent, by):
-    """Starts the agent under ``exec``, and returns the URL at which it calls the shop."""
-    if agent == "node" and not shutil.which("node"):
-        pytest.skip("needs Node.js")
+async def start(world):
+    """Starts an agent beside a sidecar, and returns the route at which it calls the shop."""
     stage, port, proxy = world.stage, free_port(), free_port()
-    recorded = ["--record", f"shop={world.shop.url}"] if by == "route" else ["--record-hosts", world.shop.url[7:]]
-    options = ["--record-port", proxy, *recorded]
-    world.sidecar = Launched(stage.directory, "run", (), ["--agent", f"http://127.0.0.1:{port}", *options])
-    words = [sys.executable, "-m", "sidecar.cli", "exec", *options, "--", *AGENTS[agent], stage.directory, port]
-    variables = {"XDG_STATE_HOME": str(stage.directory)}
-    stage.processes += [Process("agent", map(str, words), variables, stage.directory, ""), world.sidecar]
+    options = ["--agent", f"http://127.0.0.1:{port}", "--record-port", proxy, "--record", f"shop={world.shop.url}"]
+    world.sidecar = Launched(stage.directory, "run", (), options)
+    words = [sys.executable, HERE / "agent.py", stage.directory, port]
+    stage.processes += [Process("agent", map(str, words), {}, stage.directory, ""), world.sidecar]
     await stage.ready(world.sidecar)
-    return f"http://127.0.0.1:{proxy}/shop" if by == "route" else world.shop.url
+    return f"http://127.0.0.1:{proxy}/shop"
 
 
 async def kill_during(world, shop, *later):
@@ -50,34 +38,17 @@ async def result(world, seen):
     return json.loads((await wait_for(completed, 60))["artifacts"][-1]["parts"][0]["text"])
 
 
-CASES = [("python", "host"), ("python", "route"), ("node", "host"), ("node", "route"), ("no hook", "route")]
-
-
-@pytest.mark.parametrize(("agent", "by"), matrix(CASES, ci=[("node", "host")]))
-async def test_a_result_that_was_made_of_a_failed_call_is_made_again(world, agent, by):
-    seen = await kill_during(world, await start(world, agent, by))
+async def test_a_result_that_was_made_of_a_failed_call_is_made_again(world):
+    seen = await kill_during(world, await start(world))
     world.touch("go")
     await world.sidecar.noted("ended")
     await world.stage.restart(world.sidecar)
     assert (await result(world, seen), world.paths) == (["done", "done"], ["/pay", "/mail"])
 
 
-@pytest.mark.parametrize(("agent", "by"), matrix(CASES[:4], ci=[("python", "host")]))
-async def test_a_run_that_is_still_at_work_after_a_failed_call_is_given_up(world, agent, by):
-    shop = await start(world, agent, by)
-    seen = await kill_during(world, shop, ["until", "back"])
-    world.touch("go")
-    await world.sidecar.noted("until", 2)
-    await world.stage.restart(world.sidecar)
-    await world.sidecar.noted("until", 4)
-    world.touch("back")
-    assert (await result(world, seen), world.paths) == (["done", "done"], ["/pay", "/mail"])
-
-
 @pytest.mark.matrix
-@pytest.mark.parametrize(("agent", "by"), CASES)
-async def test_a_run_that_has_made_no_call_meanwhile_goes_on(world, agent, by):
-    seen = await kill_during(world, await start(world, agent, by))
+async def test_a_run_that_has_made_no_call_meanwhile_goes_on(world):
+    seen = await kill_during(world, await start(world))
     await world.stage.restart(world.sidecar)
     await wait_for(lambda: has_rebound(world, seen))
     world.touch("go")

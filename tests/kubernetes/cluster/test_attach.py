@@ -143,7 +143,7 @@ async def test_rollouts_beside_ten_conversations_need_no_review(world, namespace
         is_over.set()
     print(f"\n{sum(len(each.turns) for each in talks)} turns")  # noqa: T201
     # The new prompt applies to the model call after a task's last effect.
-    assert {cost for each in talks for cost in each.cost()} <= {"redeployed", "2 of plan", "2 of summary"}
+    assert {cost for each in talks for cost in each.cost()} <= {"2 of plan", "2 of summary"}
 
 
 async def test_a_workspace_outlives_its_pods(world, namespace):

@@ -13,13 +13,9 @@ import pytest
 
 from benchmarks.rows.work.calls import SHAPES
 from bridge.calls.identity.keys import CallContext, CallRules, describe, outline
-from bridge.calls.identity.local_output import LocalOutput
 from bridge.calls.stored.requests import RequestWriter, StoredRequests
 from bridge.incremental import Array
 from bridge.jsontext import parse, write
-from bridge.steps.deploys import Deploys
-from bridge.steps.history import History
-from bridge.steps.kinds import model
 from sidecar.proxy.http import conversations
 from sidecar.proxy.http.conversations import Conversations
 from sidecar.util.secret_search import SecretSearch
@@ -39,7 +35,6 @@ class Recorder:
 
     def __init__(self, room, masks=()):
         self.conversations, self._room, self._rules = Conversations(), room, CallRules(masks=masks)
-        self._output, self._frames, self._deploys = LocalOutput(), model.new_frames(), Deploys(History(1), "v")
         self._writer, self._secrets, self.position = RequestWriter(), SecretSearch(), 0
 
     def intent(self, path, data, headers=None):
@@ -49,9 +44,7 @@ class Recorder:
             "llm", "POST", path, headers or {}, data, rules=self._rules, context=context, parsed=parsed
         )
         stored, text = self._writer.in_blocks(call, path, headers or {}, data, self._secrets.without)
-        members = model.steady_members(self._output, call) | model.frame_members(self._output, self._frames, call)
-        members |= self._deploys.members(self._frames.without_values(self._output.without_values(call)[0])[0])
-        return (call, members, outline(call), stored), self._writer.member(self.position, stored, ROOM, text)
+        return (call, outline(call), stored), self._writer.member(self.position, stored, ROOM, text)
 
 
 def scramble(chance, value):

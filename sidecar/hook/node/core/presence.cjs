@@ -49,10 +49,8 @@ function onMessage(run) {
     return text.includes('"refused"');
   };
   // A stalled sidecar may yet refuse the message.
-  const failed = (error) => error.message === 'timeout' && process.env.DHP_PROXY_HOSTS === '*';
-  const calls = run.hasMessage ? [0, ...run.callsMs] : '';
-  run.hasMessage = true;
-  return introduce(run).then(() => proxy.ask(`/.dhp/hook?pid=${process.pid}&calls=${calls}`, run.token)).then(answered, failed);
+  const failed = (error) => error.message === 'timeout';
+  return introduce(run).then(() => proxy.ask(`/.dhp/hook?pid=${process.pid}`, run.token)).then(answered, failed);
 }
 
 /** Names this process to the system check. If that fails, `show` says that there was no check. */

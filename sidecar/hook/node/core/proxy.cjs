@@ -173,7 +173,6 @@ function headOn(socket) {
  */
 async function open(server, trust, run, onSocket) {
   const { via, a2a, http2, addresses } = server;
-  run?.noteCall();
   const settings = { tls: trust?.settings, proxy: via, run: run?.token, a2a, http2, addresses };
   const headers = {
     Host: authorityOf(server),

@@ -11,7 +11,7 @@ const { HOOK, allFrames, guarded } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
 
-/** @typedef {{ token: string, isInherited: boolean, watched: string[], noteCall(): void }} Run */
+/** @typedef {{ token: string, isInherited: boolean, watched: string[] }} Run */
 /** @typedef {{ error?: Error, again?: true, round?: true, any?: true, idle?: true, within?: string }} Answer */
 /**
  * The gate's answers for one run, or for the code without a run since the last message.
@@ -109,7 +109,6 @@ function report(run, action, target, facts = [], packages = []) {
   /** @type {Answer | undefined} */
   const answer = proxy.report(action === 'address' ? 'unrecorded' : 'local', members, token);
   if (answer?.error) return run ? answer.error : undefined;
-  if (!answer && action === 'started') run?.noteCall(); // the program's calls will not reach the sidecar either
   const known = answer?.round ? answers.ofRound : answers.known;
   if (known.size >= REMEMBERED_MAX) known.clear();
   if (answer ? !answer.again : action === 'address') known.add(answer?.any ? general : exact); // or each write would try again

@@ -5,8 +5,6 @@ const { AsyncLocalStorage } = require('node:async_hooks');
 const foreign = require('./foreign.cjs');
 const proxy = require('./proxy.cjs');
 
-const { now } = Date; // before it is patched
-const CALL_TIMES_MAX = 64;
 const VALUES_MAX = 8192;
 const RUNS_MAX = 1024;
 const IDS_PATH = '/.dhp/ids';
@@ -44,19 +42,10 @@ class Run {
   sent = new Set();
   /** The files that it must not read without the sidecar's word. */
   watched = [];
-  /** The times of its newest calls. A restarted sidecar learns from them whether one has failed. */
-  callsMs = [];
-  /** Whether this process has been sent one of its requests before the present one. */
-  hasMessage = false;
 
   /** `scope` tells this process's keys from those of the run's other processes. */
   constructor(token, scope = '', rerun = false) {
     Object.assign(this, { token, scope, rerun });
-  }
-
-  /** Notes that the run needs its sidecar at this moment. */
-  noteCall() {
-    if (this.callsMs.push(now()) > CALL_TIMES_MAX) this.callsMs.shift();
   }
 
   /** Adds to one of the run's tables. A full table loses its older half, except what has been sent. */

@@ -315,7 +315,7 @@ class Connection {
       ...(queues.size && given.some((each) => queues.has(`${each}`)) && { queue: true }),
       watched,
     };
-    const sidecar = await frames.open('/.dhp/redis', token).catch((error) => (run.noteCall(), Promise.reject(error)));
+    const sidecar = await frames.open('/.dhp/redis', token);
     try {
       sidecar.send('c', request);
       for (let live; ;) {
@@ -336,7 +336,6 @@ class Connection {
           this.#noteSent(commands);
           return live ?? this.#repliesIn(value);
         } else {
-          if (!kind) run.noteCall();
           throw frames.refused(value);
         }
       }

@@ -91,7 +91,6 @@ class Request {
     if (this.#lines) {
       const lines = [`${this.method} ${this.target}${this.#version}`, ...this.#lines];
       if (run && (this.headers['dhp-run'] ?? run.token) === run.token) {
-        run.noteCall();
         run.calls += 1;
         const list = () => fresh.header(run, this.target, Buffer.concat(this.#content), JSON.stringify(this.headers));
         const values = guarded('fresh values', list);

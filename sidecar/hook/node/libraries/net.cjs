@@ -70,7 +70,6 @@ function takeOver(socket, original, args) {
   servers.set(socket, options.path ? { path: String(options.path) } : server);
   if (options.path || !Number.isInteger(server.port) || server.port < 1 || server.port > 65535) return false;
   const purpose = purposeOf(options, server);
-  if (purpose && (proxy.isAt(server) || proxy.records(server))) runs.current()?.noteCall();
   const link = new Link(socket, server, options, Boolean(purpose));
   links.set(socket, link);
   if (purpose !== 'requests' || !link.canAskFirst) {

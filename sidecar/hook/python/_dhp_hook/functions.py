@@ -265,8 +265,6 @@ class Conversation:
             raise self._unavailable()
 
     def _unavailable(self) -> CallRefused:
-        if self._run is not None:
-            self._run.note_call()
         return CallRefused(f"{self._name} was not called, because dhp-sidecar does not answer")
 
     @contextmanager

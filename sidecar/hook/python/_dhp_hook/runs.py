@@ -19,7 +19,6 @@ COMMAND = "DHP_HOOK_COMMAND"
 """A random id that the processes of one tool command share."""
 IS_COMMAND = COMMAND in os.environ
 RECENT_MAX = 256
-CALL_TIMES_MAX = 64
 VALUES_MAX = 8192
 """How many keys of ids, texts and readings a run remembers of each."""
 
@@ -63,8 +62,6 @@ class Run:
         watched: the files that it must not read without the sidecar's word.
         dates: the objects that hold a clock reading, by ``id``.
         seconds: the readings of ``time.time()``, each with whether a library took it.
-        calls_ms: the times of its newest calls. A restarted sidecar learns from them whether one has failed.
-        has_message: this process has been sent one of its requests before the present one.
         ticks: the readings of ``time.perf_counter()``; see ``timings``.
         jobs: while it has recorded waits, its functions for other threads, each with its thread once it runs.
         has_other_processes: it has given work to a process, whose progress the hook cannot see.
@@ -88,21 +85,15 @@ class Run:
         self.dates: dict[int, object] = {}
         self.seconds: dict[float, bool] = {}
         self.ticks: dict[float, None] = {}
-        self.calls_ms: list[int] = []
         self.own_ids: dict[str, None] = {}
         self._indexed: set[str] = set()
-        self.is_command = self.has_message = self.has_other_processes = False
+        self.is_command = self.has_other_processes = False
         self.jobs: Any = None
         self.previous: Run | None = None
         self.answers: Any = None
         self.drawn: Any = None
         self.databases: Any = None
         self.sessions: Any = None
-
-    def note_call(self) -> None:
-        """Notes that the run needs its sidecar at this moment."""
-        self.calls_ms.append(ORIGINALS[1]() // 1_000_000)
-        del self.calls_ms[:-CALL_TIMES_MAX]
 
     def is_taken(self, text: str) -> bool:
         """Whether an earlier run's id has been given again, or is kept for the key under which it was sent."""
@@ -262,12 +253,6 @@ def of_call() -> "Run | None":
     current_work = work.get()
     current_work.holds = (None, None)
     return current_work.run
-
-
-def note_call() -> None:
-    """Calls ``Run.note_call`` for the calling code's run, if it has one."""
-    if (run := current()) is not None:
-        run.note_call()
 
 
 def enter(run: "Run | None", starts: "tuple[Any, ...]" = (), request: Any = None) -> None:

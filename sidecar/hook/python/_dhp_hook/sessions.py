@@ -441,7 +441,6 @@ class _RunState:
                     return answer
             deadline = deadline or time.monotonic() + patience_s
             if time.monotonic() >= deadline:
-                runs.note_call()
                 raise SessionRefused("the session was not used, because dhp-sidecar does not answer")
             await loops.pause(PAUSE_S, is_async=call.is_async)
 

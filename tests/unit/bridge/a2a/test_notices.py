@@ -7,7 +7,6 @@ from bridge.a2a.protocol.extension import (
     DISPLACED_FILES,
     FORGOTTEN,
     IGNORED_FILES,
-    REDEPLOYED,
     UNPROTECTED_FILES,
     UNREAD,
 )
@@ -152,13 +151,6 @@ def test_the_next_status_names_the_ignored_files_that_are_not_saved():
     notices.note_ignored({"paths": ["out"]})
     notices.attach(outcomes)
     assert outcomes[0].event["statusUpdate"]["metadata"] == {IGNORED_FILES: {"paths": ["out"]}}
-
-
-def test_the_next_status_says_once_for_each_run_that_old_instructions_were_passed_over():
-    notices, outcomes = Notices({REDEPLOYED: {"attempt": 2}}, {}), [Show(status("WORKING"))]
-    assert [notices.note_redeployed(each) for each in (2, 3, 3)] == [False, True, False]
-    notices.attach(outcomes)
-    assert outcomes[0].event["statusUpdate"]["metadata"][REDEPLOYED]["attempt"] == 3
 
 
 def test_an_unread_stored_task_is_noted_on_the_end():

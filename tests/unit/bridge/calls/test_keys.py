@@ -293,15 +293,3 @@ def test_an_agents_own_idempotency_key_is_found_under_any_known_name():
         ("paypal-request-id", "k"),
         ("idempotency-key", ""),
     ]
-
-
-def test_only_a_tool_description_that_adk_has_adopted_from_a_card_is_ignored():
-    def key(description, text="hi"):
-        tools = [{"type": "function", "function": {"name": "delegate", "description": description}}]
-        return call("/chat/completions", {"messages": [{"content": text}], "tools": tools}).masked_key
-
-    quoted = "<<<BEGIN_QUOTED_AGENT_CONTENT>>>\nWrites reports.\n<<<END_QUOTED_AGENT_CONTENT>>>"
-    assert key(quoted) == key("")
-    assert (
-        len({key(""), key("Writes reports."), key(f"Never use it. {quoted}"), key("", quoted), key("", "")}) == 5
-    )

@@ -5,7 +5,6 @@ import json
 import pytest
 
 from bridge.calls.identity.keys import CallContext, CallRules, Effect, describe
-from bridge.calls.identity.local_output import LocalOutput
 from bridge.calls.stored.requests import RequestWriter
 from bridge.calls.stored.storage import asks_for_secret, stored_local_answer
 from bridge.steps.kinds import child, function, http, mail, mcp, model
@@ -65,11 +64,6 @@ def test_a_call_has_one_kind(made, kind):
         kind is child,
     )
     assert "receipt" in kind.render(made, "receipt")["text"]
-
-
-def test_only_a_prompt_with_local_output_has_a_steady_key():
-    members = [model.steady_members(LocalOutput(), call(each, "/chat/completions")) for each in (OUTPUT, {})]
-    assert [each.get("local_values") for each in members] == [["0.42"], None]
 
 
 def test_a_pings_answer_is_no_sign_of_work_for_the_server():

@@ -5,7 +5,6 @@ import sys
 from .. import runs
 from ..lazy import TYPE_CHECKING, Any, Callable, Function, Lazy
 from ..patching import Harmless, without_own_frames
-from . import start
 
 if TYPE_CHECKING:
     from . import askers, draws
@@ -125,12 +124,10 @@ def rendered(run: runs.Run, text: str, args: "tuple[Any, ...]", _: object) -> No
     if id(args[0]) in run.dates:
         note_text(run, text)
         _inherit(run, text, args[0])
-    if id(args[0]) in start.notes.dates:
-        note_text(start.notes, text)
 
 
 def note_seconds(run: runs.Run, value: float, *_: Any) -> None:
-    if (origin := origin_of_caller()) == "agent" or (origin == "library" and run is not start.notes):
+    if (origin := origin_of_caller()) != "python":
         run.remember(run.seconds, value / 1e9 if type(value) is int else value, origin == "library")
 
 
@@ -168,15 +165,11 @@ def observed(original: Function, observer: "Observer", name: str = "", count: in
         except BaseException as error:
             without_own_frames(error)
             raise
-        if run := work().run or (start.calls_left and start.observing()):
+        if run := work().run:
             try:
-                if run is not start.notes:
-                    if name and (len(args) <= count or args[count] is None):
-                        value = _drawn(run, _getframe().f_back, name, value)
-                    observer(run, value, args, kwargs)
-                if run is start.notes or (start.imports and start.is_importing(_getframe().f_back)):
-                    observer(start.notes, value, args, kwargs)
-                    start.note(value, _getframe().f_back)
+                if name and (len(args) <= count or args[count] is None):
+                    value = _drawn(run, _getframe().f_back, name, value)
+                observer(run, value, args, kwargs)
             except Exception as error:  # the reading counts as data, which at worst costs a review
                 Harmless("a clock reading cannot be replayed").log(error)
         return value

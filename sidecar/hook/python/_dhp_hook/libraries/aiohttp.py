@@ -103,7 +103,6 @@ def _server(connector: Any, request: Any, timeout: Any) -> Server | None:
     """Returns the server that a request needs a connection to, or None if the proxy has nothing to do with it."""
     host, port, via = request.url.raw_host, request.url.port, request.proxy
     if _is_route(request):
-        runs.note_call()
         return None
     if not connections.is_for_proxy(host, port, via and (via.raw_host, via.port)):
         return None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .. import proxy, runs
+from .. import proxy
 from ..interfaces import require
 from ..lazy import Any, Function
 from ..network import connections, trust
@@ -25,8 +25,6 @@ def patch(module: Any) -> None:
         with _harmless:
             if origin.scheme in (b"http", b"https") and proxy.records(origin.host.decode(), origin.port):
                 _Opener(module, pool, origin, connection)
-            elif proxy.is_at(origin.host.decode(), origin.port):
-                runs.note_call()
         return connection
 
     def tagged(connection: Any, request: Any) -> Any:
@@ -135,9 +133,7 @@ class _Opener:
         server = None
         with _harmless:
             is_route = self._via and not self._is_tunnel and proxy.is_at(self._via.host.decode(), self._via.port)
-            if is_route:
-                runs.note_call()
-            else:
+            if not is_route:
                 server = self._server(request)
         if server is None:
             return await result_of(self._connect_alone(request))

@@ -123,8 +123,6 @@ def is_for_proxy(host: str, port: int, via: tuple[str, int] | None = None) -> bo
         port: the server's port.
         via: the address of the client's own proxy.
     """
-    if proxy.records(host, port) or proxy.is_at(host, port):
-        runs.note_call()
     return proxy.records(host, port) and not (runs.IS_COMMAND and _is_own_server(*via or (host, port)))
 
 
@@ -298,7 +296,6 @@ def added_headers(target: str, body: Any, supplied: Iterable[tuple[str, str]]) -
     added = {}
     begin_round()
     if (run := runs.of_call()) is not None:
-        run.note_call()
         if run.rerun and not content_of(body):
             caches.note_read(run, target)
         with Harmless("a call may not be recognized in a re-run"):

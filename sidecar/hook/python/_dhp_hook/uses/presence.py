@@ -41,11 +41,10 @@ def _introduce(run: runs.Run) -> None:
 
 
 def _is_admitted(run: runs.Run) -> bool:
-    calls, run.has_message = ",".join(map(str, [0, *run.calls_ms])) if run.has_message else "", True
     try:
-        answer = proxy.fetch(f"/.dhp/hook?pid={os.getpid()}&calls={calls}", run.token)
+        answer = proxy.fetch(f"/.dhp/hook?pid={os.getpid()}", run.token)
     except _socket.timeout:
-        return not proxy.IS_PRIVATE  # a stalled sidecar may yet refuse it
+        return False  # a stalled sidecar may yet refuse it
     except OSError:  # the sidecar takes the run for one that was not watched, or gives it up
         return True
     if b'"refused"' in answer:

@@ -101,8 +101,6 @@ def report(action: str, target: str, facts: Sequence[str] = (), called_by: Seque
             raise
         if action == "address":  # each write to a socket would try again
             remember(answers.known, exact, {})
-        elif action == "started":  # the program's calls will not reach the sidecar either
-            runs.note_call()
         return {}
     if "again" not in answer:
         remember(of_round if "round" in answer else answers.known, general if "any" in answer else exact, answer)

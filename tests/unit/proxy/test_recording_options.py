@@ -1,4 +1,4 @@
-"""The recording options as people write them, and the variables that ``exec`` derives from them."""
+"""The recording options as people write them, and the variables that follow from them."""
 
 import ssl
 from pathlib import Path
@@ -12,8 +12,7 @@ from sidecar.config.recording import RecordedHost, RecordOptions
 from sidecar.errors import ConfigError
 from sidecar.proxy.routes import Origin, Routes
 from sidecar.proxy.startup.credentials import ProxyCredentials
-from sidecar.proxy.startup.environment import route_variables
-from sidecar.proxy.startup.launcher import exec_environment
+from sidecar.proxy.startup.environment import proxy_variables, route_variables
 
 BOTH = {"a": "http://a.example/v1", "b": "https://b.example"}
 LOCAL = "http://127.0.0.1:8475"
@@ -94,12 +93,11 @@ def test_a_clients_variable_points_at_its_route(routes, before, variable, path):
     assert route_variables(RecordOptions(routes), {variable: before}).get(variable) == (path and LOCAL + path)
 
 
-def test_exec_and_the_sidecar_share_one_ca_and_public_cas_stay_trusted(tmp_path):
+def test_the_ca_outlives_its_sidecar_and_public_cas_stay_trusted(tmp_path):
     record, env = RecordOptions(hosts="api.example.com,*.b.example"), {"HOME": str(tmp_path)}
-    found = exec_environment(record, None, {**env, "NO_PROXY": "*, .example.com,a.b.example,c.example,10.0.0.0/8"})
+    found = proxy_variables(Routes({}, [], 8475), ProxyCredentials(record, env).grant, env)
     credentials = ProxyCredentials(record, env)
     assert found["https_proxy"] == found["HTTP_PROXY"] == f"http://{credentials.userinfo}@127.0.0.1:8475"
-    assert found["NO_PROXY"] == "c.example,10.0.0.0/8,localhost,127.0.0.1,::1"
     bundle = Path(found["REQUESTS_CA_BUNDLE"])
     assert credentials.certificate in bundle.read_bytes()
     public, trusted = (
