@@ -89,7 +89,7 @@ class BlockingStore(BlockingVoter, Protocol):
 
 
 class StoreMonitor(Protocol):
-    """One supervisor's blocking queries about workers' handoffs. Not thread safe."""
+    """One supervisor's blocking queries about workers' handoffs. Not thread safe. Each may raise StoreError."""
 
     @property
     def location(self) -> str:

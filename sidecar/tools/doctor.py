@@ -24,6 +24,7 @@ from bridge.a2a.cards.labels import GRPC
 from bridge.a2a.cards.source import default_group
 from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, INTERRUPTED, V10
 from bridge.a2a.protocol.interfaces import interfaces
+from bridge.jsontext import object_at
 from bridge.protection import HOW_TO_ATTACH, NOT_ATTACHED
 from sidecar.agent import AgentSettings, HttpAgentLink
 from sidecar.agent.address import AgentAddress, UnusableCard, loopback_port, request_target, without_queries
@@ -391,8 +392,8 @@ class _Answer:
     def add_events(self, batch: list[Json]) -> None:
         for event in batch:
             self.events += 1
-            task, update, artifact = (_object(event.get(k)) for k in ("task", "statusUpdate", "artifactUpdate"))
-            status = _object(task.get("status") or update.get("status"))
+            task, update, artifact = (object_at(event.get(k)) for k in ("task", "statusUpdate", "artifactUpdate"))
+            status = object_at(task.get("status") or update.get("status"))
             self.task = str(task.get("id") or update.get("taskId") or self.task)
             self.state = str(status.get("state") or self.state)
             self.remark = _text_of(event.get("message") or status.get("message")) or self.remark
@@ -403,13 +404,9 @@ class _Answer:
                 self.result = "".join(map(_text_of, task["artifacts"])) or self.result
 
 
-def _object(value: Any) -> Json:
-    return value if isinstance(value, dict) else {}
-
-
 def _text_of(holder: Any) -> str:
-    parts = _object(holder).get("parts")
-    return "".join(str(_object(part).get("text") or "") for part in parts) if isinstance(parts, list) else ""
+    parts = object_at(holder).get("parts")
+    return "".join(str(object_at(part).get("text") or "") for part in parts) if isinstance(parts, list) else ""
 
 
 def _describe_interface(chosen: Endpoint) -> str:

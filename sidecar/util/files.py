@@ -1,4 +1,4 @@
-"""Opening and flushing files, and cleaning up after an open that fails halfway."""
+"""Opening and flushing files, cleaning up after an open that fails halfway, and checking an open store."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from sidecar.errors import StoreUnavailable
 from sidecar.util.host import flush
 
 
@@ -34,3 +35,12 @@ def sync(path: Path) -> None:
     """Flushes a file, or a directory's list of names, to the disk."""
     with opened(path, os.O_RDONLY) as descriptor:
         flush(descriptor)
+
+
+def check_open(store: object, pid: int, *, is_closed: bool) -> None:
+    """Raises StoreUnavailable if a store that process ``pid`` opened is closed, or was inherited by a fork."""
+    if is_closed:
+        raise StoreUnavailable(f"{store}: the store is closed", "open it again")
+    if os.getpid() != pid:
+        message = f"{store} was opened by process {pid}, of which this one is a fork"
+        raise StoreUnavailable(message, "open the store in the process that uses it")

@@ -13,7 +13,7 @@ from bridge.a2a.protocol.dialect import SUBMITTED, TERMINAL_KIND, TERMINAL_STATE
 from bridge.a2a.protocol.extension import BOUND_NOTICES
 from bridge.a2a.task.fold import TaskFold
 from bridge.entries import parse_entry
-from bridge.journal import REVIEWS, Entry, Kind
+from bridge.journal import REVIEWS, Draft, Entry, Kind
 from bridge.lifecycle import answered
 from bridge.lifecycle.chosen_ids import public_id
 
@@ -69,7 +69,7 @@ def advance(fold: TaskFold, kind: Kind, body: dict[str, Any]) -> TaskFold:
     return fold
 
 
-def refold(entries: Iterable[Entry], fold: TaskFold | None = None) -> TaskFold:
+def refold(entries: Iterable[Entry | Draft], fold: TaskFold | None = None) -> TaskFold:
     """Folds a journal, or continues an existing fold with further entries.
 
     Raises:

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import socket
 import ssl
 import struct
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from http.client import responses
 from typing import cast
 
 import h11
 
+from bridge import sse
 from sidecar.net.server import HEAD_BYTES_MAX, SLOWEST_BYTES_PER_S, ClientLimits
 from sidecar.proxy.envelope import Envelope, Streams
 from sidecar.proxy.messages import Headers, Response
@@ -27,7 +27,6 @@ LINGER_S = 2.0
 POLL_S = 0.01
 READ_BYTES = 1 << 20
 PEEK_BYTES = 32 << 10
-_BLANK_LINE = re.compile(rb"\n\r?\n")
 
 
 class Connection:
@@ -145,7 +144,8 @@ class Connection:
                 framed = self._http.send(h11.Data(chunk))
                 is_chunked = len(framed) > len(chunk)
                 if envelope.is_batched and is_chunked:  # some clients take each chunk for one event
-                    framed = b"".join([b"%x\r\n%b\r\n" % (len(each), each) for each in _events(chunk)])
+                    events = [frame.raw for frame in sse.split(chunk)]
+                    framed = b"".join([b"%x\r\n%b\r\n" % (len(event), event) for event in events])
                 await self._write(framed)
         # An agent that has all the bytes of a content-length may have hung up already, and needs no more.
         if last_chunk := self._http.send(h11.EndOfMessage()):
@@ -236,16 +236,6 @@ class Connection:
             await self._writer.drain()
         except OSError as error:  # a TLS error is no ConnectionError
             raise ConnectionResetError("the agent has closed the connection") from error
-
-
-def _events(batch: bytes) -> Iterator[bytes]:
-    """Splits server-sent events after each blank line."""
-    start = 0
-    for found in _BLANK_LINE.finditer(batch):
-        yield batch[start : found.end()]
-        start = found.end()
-    if start < len(batch):
-        yield batch[start:]
 
 
 def _head(status: int, headers: Headers) -> h11.Response:

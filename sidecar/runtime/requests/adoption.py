@@ -9,15 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 from bridge.a2a.auth.access import Answer
 from bridge.a2a.auth.credentials import digest, required_by
 from bridge.a2a.reconciliation.adoption import AdoptedTask, adopt_task
-from bridge.a2a.task.fold import TaskFold
-from bridge.a2a.task.journal_fold import FOLDED, advance
+from bridge.a2a.task.journal_fold import refold
 from bridge.consensus.placement import MEMBERS
-from bridge.entries import parse_entry
 from bridge.errors import BridgeError
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
@@ -175,7 +173,7 @@ class TaskAdopter:
         drafts = [
             Draft(Kind.DISPATCHED, write(body)), Draft(Kind.CLAIMED, write(claimed)), *past.entries
         ]  # fmt: skip
-        fold = _fold_drafts(drafts)
+        fold = refold(drafts)
         keys = (
             [reservation(caller, past.context, task)]
             if past.context and is_authenticated(caller.principal)
@@ -206,11 +204,3 @@ class TaskAdopter:
             owner = await self._ownership.own(handoff.task_id)
             if owner is not None and not owner.working:
                 owner.start(Request(RequestKind.REATTACH))
-
-
-def _fold_drafts(drafts: Sequence[Draft]) -> TaskFold:
-    fold = TaskFold()
-    for draft in drafts:
-        if draft.kind in FOLDED:
-            fold = advance(fold, draft.kind, parse_entry(draft))
-    return fold

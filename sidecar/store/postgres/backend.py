@@ -46,7 +46,7 @@ _EMPTY_HINT = "copy into an empty store: another database, or ?schema=NAME"
 
 
 class PostgresBackend:
-    """Opens stores named by ``postgresql://`` URLs."""
+    """Opens stores named by ``postgresql://`` URLs. ``ports.Backend`` describes the common methods."""
 
     async def open(
         self, url: str | Path, *, ttl_ms: int = LEASE_TTL_MS, margin_ms: int = LEASE_MARGIN_MS
@@ -61,31 +61,26 @@ class PostgresBackend:
             return PostgresStore(database, voter_id, SessionTable(database, ttl_ms, margin_ms))
 
     def open_blocking(self, url: str | Path, *, ttl_ms: int = TTL_MS) -> BlockingStore:
-        """Opens a store for a worker or a command, creating it if necessary, and starts a session."""
         with _close_on_error(url) as database:
             setup.prepare(database)
             return PostgresBlockingStore(database, ttl_ms)
 
     def open_monitor(self, url: str | Path, name: str) -> StoreMonitor:
-        """Opens an existing store for the supervisor called ``name``."""
         with _close_on_error(url) as database:
             setup.require(database)
             return PostgresMonitor(database, name)
 
     def encryption(self, url: str | Path) -> Encryption:
-        """Returns how much of a store is encrypted. It needs no key, and creates nothing."""
         with closing(Database(PostgresUrl.parse(url))) as database:
             setup.revision(database)
             return encryption.state(database)
 
     def encrypt(self, url: str | Path) -> None:
-        """Makes every later write encrypted, creating the store if necessary."""
         with closing(Database(PostgresUrl.parse(url))) as database:
             setup.prepare(database)
             encryption.turn_on(database)
 
     def seal_rest(self, url: str | Path) -> Iterator[float]:
-        """After ``encrypt``, seals the earlier content. Yields the share that is done."""
         with closing(Database(PostgresUrl.parse(url))) as database:
             setup.require(database)
             yield from encryption.seal_rest(database)

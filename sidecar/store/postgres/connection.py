@@ -26,7 +26,7 @@ from sidecar.errors import (
 )
 from sidecar.resources.limits import SLOWEST_BYTES_PER_S
 from sidecar.store.postgres.statements import Statement, escape, unescape
-from sidecar.util.files import on_failure
+from sidecar.util.files import check_open, on_failure
 
 Row = tuple[Any, ...]
 
@@ -261,11 +261,7 @@ class Database:
 
     def check_usable(self) -> None:
         """Raises StoreUnavailable if the store is closed or was inherited through a fork."""
-        if self._closed:
-            raise StoreUnavailable(f"{self.url}: the store is closed", "open it again")
-        if os.getpid() != self._pid:
-            message = f"{self.url} was opened by process {self._pid}, of which this one is a fork"
-            raise StoreUnavailable(message, "open the store in the process that uses it")
+        check_open(self.url, self._pid, is_closed=self._closed)
 
     def close(self) -> None:
         """Closes the idle connections now, and the others when their statements end."""

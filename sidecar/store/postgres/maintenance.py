@@ -105,7 +105,6 @@ class Maintenance:
         self._run(_PUT, task=task, kind=kind, body=sealed(body) if self._database.is_encrypted else body)
 
     def put_value(self, name: str, value: str) -> None:
-        """Stores a value under a name."""
         self._run(_KEEP, key=digest(name), name=name, value=value)
 
     def keep_first(self, name: str, value: str) -> str:
@@ -113,29 +112,23 @@ class Maintenance:
         return str(self._run(_KEEP_FIRST, key=digest(name), name=name, value=value)[0][0])
 
     def get_value(self, name: str) -> str | None:
-        """Returns the value under a name."""
         return next((value for (value,) in self._run(_GET_VALUE, key=digest(name))), None)
 
     def value_names(self, prefix: str) -> set[str]:
-        """Returns the names that start with a prefix, without it."""
         return {name.removeprefix(prefix) for (name,) in self._run(_VALUE_NAMES, prefix=prefix)}
 
     def open_reviews(self) -> list[StoppedTask]:
-        """Returns the open reviews."""
         return [StoppedTask(*row) for row in self._run(_REVIEWS)]
 
     def open_dead_letters(self) -> list[StoppedTask]:
-        """Returns the dead letters that no operator has settled."""
         return [StoppedTask(*row) for row in self._run(_DEAD_LETTERS)]
 
     def idle_tasks(self, before_ms: int, limit: int) -> tuple[int, list[IdleTask]]:
-        """Returns the number of idle tasks, and the unreported ones."""
         ((count,),) = self._run(_IDLE_COUNT, before_ms=before_ms)
         found = self._run(_UNREPORTED, before_ms=before_ms, limit=limit) if count else []
         return count, [IdleTask(*row) for row in found]
 
     def report_idle(self, tasks: Sequence[IdleTask]) -> list[IdleTask]:
-        """Marks tasks as reported, and returns those newly marked."""
         rows = self._run(
             _REPORT, tasks=json_list(each.task for each in tasks), since=[each.since for each in tasks]
         )

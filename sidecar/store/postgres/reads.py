@@ -160,23 +160,18 @@ class Reads:
         return found, JournalEnd(*rows[0][-3:]) if rows else JournalEnd()
 
     def view(self, task: str) -> TaskView | None:
-        """Returns a task's view."""
         return next((_view(row) for row in self._run(_ONE_VIEW, task=task)), None)
 
     def handoff_row(self, task: str) -> HandoffRow | None:
-        """Returns a handoff's summary."""
         return next(iter(_summaries(self._run(_ONE_HANDOFF, task=task))), None)
 
     def open_handoffs(self) -> list[HandoffRow]:
-        """Returns the handoffs that have entries but no end."""
         return _summaries(self._run(_OPEN))
 
     def handoffs_at_work(self, but_of: Collection[str] = (), promised: str = "") -> list[HandoffRow]:
-        """Returns the handoffs that need an owner."""
         return _summaries(self._run(_AT_WORK, but_of=json_list(but_of), promised=promised))
 
     def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> ViewPage:
-        """Returns one page of a caller's tasks."""
         context = () if query.context_id is None else (query.context_id,)
         page, total = _list_statements(
             context=bool(context), state=query.task_state is not None, since=query.status_after_ms is not None,
@@ -199,16 +194,13 @@ class Reads:
         return [KeyRow(*row) for row in reversed(rows)]
 
     def inbox_take(self, task: str) -> list[InboxRow]:
-        """Returns a task's inbox items, oldest first."""
         rows = sorted(self._run(_INBOX, task=task))
         return [InboxRow(id_, task, kind, opened(body)) for id_, _, kind, body in rows]
 
     def inbox_waiting(self) -> list[str]:
-        """Returns the tasks whose inbox is not empty."""
         return [task for (task,) in self._run(_INBOX_WAITING)]
 
     def task_ids(self, after: str = "", limit: int = 1000, *, with_receivers: bool = False) -> list[str]:
-        """Returns one page of sorted task ids."""
         return [task for (task,) in self._run(_TASK_IDS, after=after, limit=limit, with_receivers=with_receivers)]
 
     def callers(self) -> list[Caller]:
@@ -216,7 +208,6 @@ class Reads:
         return [Caller(*row) for row in self._run(_CALLERS)]
 
     def ended_work(self) -> list[str]:
-        """Returns the finished worker handoffs, newest first."""
         return [task for (task,) in self._run(_ENDED_WORK)]
 
 

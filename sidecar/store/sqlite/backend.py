@@ -21,50 +21,41 @@ from sidecar.store.sqlite.store import SqliteStore, readable_path
 
 
 class SqliteBackend:
-    """Opens stores named by ``sqlite:///relative``, ``sqlite:////absolute`` or a path."""
+    """A ``ports.Backend`` for stores named by ``sqlite:///relative``, ``sqlite:////absolute`` or a path."""
 
     async def open(
         self, url: str | Path, *, ttl_ms: int = LEASE_TTL_MS, margin_ms: int = LEASE_MARGIN_MS
     ) -> Store:
-        """Opens a SQLite store for a sidecar, creating it if necessary."""
         return await SqliteStore.open(url, ttl_ms=ttl_ms, margin_ms=margin_ms)
 
     def open_blocking(self, url: str | Path, *, ttl_ms: int = TTL_MS) -> BlockingStore:
-        """Opens a SQLite store for a worker or a command, creating it if necessary, and starts a session."""
         return DirectVoter.open(url, ttl_ms=ttl_ms)
 
     def open_monitor(self, url: str | Path, name: str) -> StoreMonitor:
-        """Opens an existing SQLite store for the supervisor called ``name``."""
         return SqliteMonitor(url, name)
 
     def encryption(self, url: str | Path) -> Encryption:
-        """Returns how much of a store is encrypted. It needs no key, and creates nothing."""
         return encryption.state(path_of(url))
 
     def encrypt(self, url: str | Path) -> None:
-        """Makes every later write encrypted, creating the store if necessary."""
         encryption.turn_on(path_of(url))
 
     def seal_rest(self, url: str | Path) -> Iterator[float]:
-        """After ``encrypt``, seals the earlier content. Yields the share that is done."""
         return encryption.seal_rest(readable_path(url))
 
     def open_inspector(self, url: str | Path) -> StoreInspector:
-        """Opens an existing SQLite store read-only."""
         return SqliteInspector(readable_path(url))
 
 
 class SqliteInspector(Reads):
-    """Read-only access to a store: ``Reads`` plus the queries that only CLI commands need."""
+    """A ``ports.StoreInspector``: ``Reads`` plus the queries that only CLI commands need."""
 
     def overview(self) -> StoreOverview:
-        """Returns the console's queries."""
         from sidecar.store.sqlite.overview import SqliteOverview  # noqa: PLC0415 - only the console needs it
 
         return SqliteOverview(self, self._path)
 
     async def callers(self) -> list[Caller]:
-        """Returns every caller that has a task in the store."""
         statement = select(tasks.c.tenant, tasks.c.principal).distinct()
         return await self.run(lambda connection: [Caller(*row) for row in connection.execute(statement)])
 

@@ -20,7 +20,7 @@ from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Entry
 from bridge.lifecycle.deadletter import is_open_dead_letter
 from bridge.lifecycle.work import IDLE_STATES, PRINCIPAL
-from sidecar.errors import StoreError, StoreUnavailable
+from sidecar.errors import StoreError
 from sidecar.records import DeadlineRow, OrphanRow, RenewalResult, SessionRow, TaskView
 from sidecar.store.grouping import GroupCommit, Outcome
 from sidecar.store.sqlite import entries, retention
@@ -32,7 +32,7 @@ from sidecar.store.sqlite.sessions import SessionFile
 from sidecar.store.sqlite.store import StoreFiles, open_files
 from sidecar.store.sqlite.voter import Decision, apply_append
 from sidecar.store.sqlite.writer import Operation, Transactions
-from sidecar.util.files import on_failure
+from sidecar.util.files import check_open, on_failure
 from sidecar.util.host import boot_id, uptime_ms
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -62,12 +62,7 @@ _ALL = 1 << 31
 
 
 class DirectVoter:
-    """A store with blocking, thread-safe methods.
-
-    Attributes:
-        session: the session under which this process claims handoffs. It ends when the process dies.
-        ttl_ms: how long a renewal of the session lasts.
-    """
+    """A ``ports.BlockingStore``, which describes the members."""
 
     def __init__(self, path: Path, files: StoreFiles, ttl_ms: int) -> None:
         self.ttl_ms = ttl_ms
@@ -88,56 +83,28 @@ class DirectVoter:
             return cls(path, files, ttl_ms)
 
     def read(self, task: str, after: int = 0) -> list[Entry]:
-        """Returns all committed entries of a journal after a position.
-
-        Raises:
-            StoreError: the read failed.
-        """
         return self._read(lambda connection: entries.entries(entries.driver(connection), task, after, _ALL))
 
     def dispatch(self, append: Append, view: TaskView | None = None) -> Appended | Refused:
-        """Starts a new journal. The append is refused if the journal exists.
-
-        Raises:
-            StoreError: the write failed or its outcome is unknown. It is safe to retry.
-        """
         return self._run(partial(apply_append, append, _DISPATCH, view, (), ()))
 
     def claim(self, claim: Claim, append: Append, view: TaskView | None = None) -> Appended | Refused:
         """Claims a journal and appends to it in one transaction.
 
         The claim is refused if the journal does not end where the append expects.
-
-        Raises:
-            StoreError: the write failed or its outcome is unknown.
         """
         return self._run(partial(_take_over, claim, append, view, self._files.blocks))
 
     def seize(self, prepare: Callable[[], tuple[Claim, Append, TaskView | None]]) -> Appended | Refused:
-        """Claims a journal on an operator's order, even if its owner is alive.
-
-        ``prepare`` builds the claim inside the write transaction, so the journal cannot change in between.
-        """
         return self._run(lambda rows: _take_over(*prepare(), lambda _: False, rows))
 
     def open_work(self) -> list[str]:
-        """Returns the task ids of the workers' handoffs that have not ended, oldest first."""
         return self._read(lambda connection: [*connection.exec_driver_sql(OPEN_WORK).scalars()])
 
     def erase(self, tombstone: Tombstone) -> None:
-        """Erases the content of a finished handoff; see ``retention``."""
         retention.carry_out_blocking(self._run, retention.erase_op(tombstone))
 
     def purge(self, before_ms: int) -> tuple[int, int]:
-        """Deletes worker handoffs that ended before ``before_ms`` (Unix time); see ``retention``.
-
-        Returns:
-            The number deleted, and the number of dead letters kept because they were neither retried nor
-            discarded.
-
-        Raises:
-            StoreError: some handoffs may have been deleted. It is safe to retry.
-        """
         old = self._read(lambda connection: retention.purgeable_work(entries.driver(connection), before_ms))
         purgeable = [task for task, doubtful in old if not (doubtful and is_open_dead_letter(self.read(task)))]
         for task in purgeable:
@@ -145,19 +112,9 @@ class DirectVoter:
         return len(purgeable), len(old) - len(purgeable)
 
     def append(self, append: Append, view: TaskView | None = None) -> Appended | Refused:
-        """Appends entries to a journal.
-
-        Raises:
-            StoreError: the write failed or its outcome is unknown. It is safe to retry the same append.
-        """
         return self._run(partial(apply_append, append, _APPEND, view, (), ()))
 
     def gone(self, session: str) -> str:
-        """Returns the evidence that a session has ended, or "" while it still blocks claims on its handoffs.
-
-        Raises:
-            StoreError: the session's state could not be read.
-        """
         self._check()
         if session in ("", self.session) or self._files.blocks(session):
             return ""
@@ -166,16 +123,10 @@ class DirectVoter:
         return (evidence or Evidence.EXPIRED).value
 
     def renew(self) -> bool:
-        """Renews this process's session. Returns False if the session has ended.
-
-        Raises:
-            StoreError: the outcome is unknown.
-        """
         self._check()
         return self._files.renew(self.session, ready=False) is RenewalResult.RENEWED
 
     def close(self) -> None:
-        """Ends the session and closes the store. Handoffs that the session still owns become claimable."""
         with self._group.committing:
             if self._closed:
                 return
@@ -189,11 +140,7 @@ class DirectVoter:
             self._use.close()
 
     def _check(self) -> None:
-        if self._closed:
-            raise StoreUnavailable(f"{self._path}: the store is closed", "open it again")
-        if os.getpid() != self._pid:
-            message = f"{self._path} was opened by process {self._pid}, of which this one is a fork"
-            raise StoreUnavailable(message, "open the store in the process that uses it")
+        check_open(self._path, self._pid, is_closed=self._closed)
 
     def _read(self, read: Callable[[Connection], T]) -> T:
         self._check()
@@ -265,7 +212,7 @@ WHERE {TO_DO} AND handoffs.state = 'review' AND json_valid(CAST(entries.body AS 
 
 
 class SqliteMonitor:
-    """One supervisor's view of an existing store. Not thread safe.
+    """A ``ports.StoreMonitor`` of an existing store.
 
     Args:
         url: as for ``SqliteStore.open``.
@@ -287,11 +234,6 @@ class SqliteMonitor:
         self._newest: int | None = None
 
     def first(self) -> bool:
-        """Renews this supervisor's session and returns whether it is the oldest live supervisor.
-
-        Raises:
-            StoreError: the sessions could not be read or written.
-        """
         self._files.renew(self._session, ready=False)
         rows = self._files.rows()
         live = frozenset(row.session for row in rows if _is_alive(row))
@@ -301,11 +243,6 @@ class SqliteMonitor:
         return next((row.session for row in rows if row.role == ROLE and _is_alive(row)), "") == self._session
 
     def orphans(self) -> list[OrphanRow]:
-        """Returns the started handoffs that have no live owner, using the sessions seen by the last ``first``.
-
-        Raises:
-            StoreError: the read failed.
-        """
         found = self._read(_ORPHANS, PRINCIPAL)
         if self._unsettled:
             owned = self._read(_OWNED_BY_OTHERS, PRINCIPAL, json.dumps(sorted(self._live_sessions)))
@@ -314,11 +251,6 @@ class SqliteMonitor:
         return [OrphanRow(*row) for row in found]
 
     def deadlines(self) -> list[DeadlineRow]:
-        """Returns the deadlines of handoffs created since the last call; on the first call, of all active ones.
-
-        Raises:
-            StoreError: the read failed.
-        """
         before = self._newest
         ((newest,),) = self._read("SELECT coalesce(max(id), 0) FROM handoffs")
         if newest == before:
@@ -331,15 +263,11 @@ class SqliteMonitor:
         """Returns the expiry times (ms) of pending approval requests, by task.
 
         They are read only after a process has died, because a live worker expires its own requests.
-
-        Raises:
-            StoreError: the read failed.
         """
         rows = self._read(_IN_REVIEW, PRINCIPAL) if self._unsettled else []
         return {task: expires_ms for task, expires_ms in rows if isinstance(expires_ms, int)}
 
     def close(self) -> None:
-        """Releases the session, so that another supervisor takes over, and closes the store."""
         self._files.release(self._session)
         self._files.close()
         self._readers.close()

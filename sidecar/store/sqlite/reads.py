@@ -145,7 +145,7 @@ T = TypeVar("T")
 
 
 class Reads:
-    """Read access to one store.
+    """The reads of ``ports.Store`` and ``StoreInspector``, which describe them.
 
     Args:
         path: the database; it must exist.
@@ -161,11 +161,6 @@ class Reads:
     async def entries(
         self, task: str, after: int = 0, limit: int = 1000, bytes_max: int | None = None
     ) -> list[Entry]:
-        """Returns the committed entries after a position, in order.
-
-        ``bytes_max`` is a size limit that the first entry may exceed. With it, a result shorter than ``limit``
-        does not imply the end of the journal.
-        """
         if bytes_max is not None:
             return (
                 await self.run(lambda connection: entry_chunk(driver(connection), task, after, limit, bytes_max))
@@ -181,7 +176,6 @@ class Reads:
         return next(map(view_from_row, await self._rows(_ONE_VIEW, task=task)), None)
 
     async def handoff_row(self, task: str) -> HandoffRow | None:
-        """Returns a handoff's summary, or None if the store does not know the handoff."""
         rows = await self.run(lambda connection: _handoffs(connection, self._boot, ONE_HANDOFF, task=task))
         return rows[0] if rows else None
 
@@ -206,11 +200,9 @@ class Reads:
         return await self.run(lambda connection: _handoffs(connection, self._boot, AT_WORK_OF_OTHERS, **names))
 
     async def queue_page(self, query: QueueQuery) -> QueuePage:
-        """Returns the first tasks of some lanes of the queue."""
         return await self.run(lambda connection: queue.page(connection, query))
 
     async def queue_size(self, group: str) -> QueueSize:
-        """Returns the size of a group's queue."""
         return await self.run(lambda connection: queue.size(connection, group))
 
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> ViewPage:
@@ -239,26 +231,21 @@ class Reads:
         return [*map(key_from_row, reversed(rows))]
 
     async def inbox_take(self, task: str) -> list[InboxRow]:
-        """Returns a handoff's inbox items, oldest first. They stay until an append names their ids."""
         rows = await self._rows(INBOX_OF_ONE, task=task)
         return [InboxRow(id_, task, kind, opened(body)) for id_, _, kind, body in rows]
 
     async def inbox_waiting(self) -> list[str]:
-        """Returns the ids of the tasks whose inbox is not empty."""
         return [task for (task,) in await self._rows(INBOX_WAITING)]
 
     async def get_value(self, name: str) -> str | None:
-        """Returns the value stored under a name, or None."""
         return next((value for (value,) in await self._rows(_VALUE, name=name)), None)
 
     async def value_names(self, prefix: str) -> set[str]:
-        """Returns the stored names that start with a prefix, with the prefix removed."""
         statement = select(meta.c.name).where(meta.c.name.startswith(prefix, autoescape=True))
         names = await self.run(lambda connection: list(connection.execute(statement).scalars()))
         return {name.removeprefix(prefix) for name in names}
 
     async def erased_entries(self, task: str) -> Sequence[Entry]:
-        """Returns the remaining entries of an erased journal, or no entries if the journal was not erased."""
         return await self.run(lambda connection: erased_entries(driver(connection), task))
 
     async def task_ids(self, after: str = "", limit: int = 1000, *, with_receivers: bool = False) -> list[str]:

@@ -118,15 +118,9 @@ class SqliteStore(Reads, SingleVoterPlacement):
 
     @property
     def commits(self) -> int:
-        """The number of transactions that this process has committed."""
         return self.writer.commits
 
     def inbox_put(self, task: str, kind: str, body: bytes) -> Coroutine[Any, Any, int]:
-        """Durably adds an item to a handoff's inbox.
-
-        Returns:
-            The item's journal position if the owner has already consumed it; 0 while it waits.
-        """
         return awaited(
             self.writer.submit(lambda rows: rows.inbox_put(task, kind, body), OPERATION_BYTES + len(body))
         )
@@ -140,11 +134,9 @@ class SqliteStore(Reads, SingleVoterPlacement):
         await self.writer.submit(partial(operations.mark_elsewhere, tasks))
 
     def check_writable(self) -> Coroutine[Any, Any, None]:
-        """Makes a trial write. Raises StoreError if the store cannot be written."""
         return awaited(self.writer.submit(operations.probe))
 
     def put_value(self, name: str, value: str) -> Coroutine[Any, Any, None]:
-        """Durably stores a value under a name."""
         return awaited(
             self.writer.submit(partial(operations.put_value, name, value), OPERATION_BYTES + len(value))
         )
@@ -154,19 +146,15 @@ class SqliteStore(Reads, SingleVoterPlacement):
         return await self.run(partial(retention.purgeable_tasks, before_ms, limit))
 
     async def idle_tasks(self, before_ms: int, limit: int) -> tuple[int, list[IdleTask]]:
-        """Returns the number of tasks idle since before ``before_ms``, and the unreported ones, oldest first."""
         return await self.run(partial(operations.idle_tasks, before_ms, limit))
 
     async def open_reviews(self) -> list[StoppedTask]:
-        """Returns the open reviews."""
         return await self.run(partial(operations.stopped_tasks, operations.REVIEWS))
 
     async def open_dead_letters(self) -> list[StoppedTask]:
-        """Returns the dead letters that no operator has settled."""
         return await self.run(partial(operations.stopped_tasks, operations.DEAD_LETTERS))
 
     def report_idle(self, tasks: Sequence[IdleTask]) -> Coroutine[Any, Any, list[IdleTask]]:
-        """Marks idle tasks as reported and returns those newly marked, which the caller must then report."""
         return awaited(self.writer.submit(partial(operations.report_idle, tasks), OPERATION_BYTES * len(tasks)))
 
     def purge(self, task: str, tombstone: Tombstone | None = None) -> Coroutine[Any, Any, bool]:
@@ -178,11 +166,6 @@ class SqliteStore(Reads, SingleVoterPlacement):
         self.wake.on_commit(changes)
 
     async def erase(self, tombstone: Tombstone) -> Sequence[str]:
-        """Erases the content of a finished task.
-
-        Returns:
-            The names of unreachable hosts that may still have content. They erase it when they return.
-        """
         await retention.carry_out(self.writer, retention.erase_op(tombstone))
         return ()
 
@@ -194,7 +177,6 @@ class SqliteStore(Reads, SingleVoterPlacement):
         return cut(found, bytes_max)
 
     async def cached_entries(self, task: str, after: int, limit: int, bytes_max: int) -> list[Entry]:
-        """Returns the same as ``entries``, for subscribers that read again when notified (see ``watch``)."""
         found = await self.entries(task, after, limit, bytes_max)
         if found:
             self.wake.written_by(task, found[-1].fence.session)

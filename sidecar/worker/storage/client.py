@@ -36,6 +36,7 @@ from sidecar.errors import (
     StoreUnavailable,
 )
 from sidecar.net.tls import TlsFiles, blocking_client_context
+from sidecar.util.files import check_open
 from sidecar.worker import validation
 from sidecar.worker.ledger import AwaitingApproval
 from sidecar.worker.storage.routes import ERROR_FIELDS, KEY_HEADER, PREFIX, ROUTES
@@ -129,7 +130,7 @@ class Client:
         request |= {"headers": {KEY_HEADER: key or secrets.token_hex(16)}, "timeout": timeout_s}
         until, tries = time.monotonic() + retry_s, 0
         while True:
-            self._check_open()
+            check_open(self._url, self._pid, is_closed=self._closed.is_set())
             url, tries = self._url, tries + 1
             try:
                 return self._exchange(method, url, path, request)
@@ -158,13 +159,6 @@ class Client:
                 self._send_once("release", renewal, reason="its store was closed")
         self._closed.set()
         self._http.close()
-
-    def _check_open(self) -> None:
-        if self._closed.is_set():
-            raise StoreUnavailable(f"{self._url}: the store is closed", "open it again")
-        if os.getpid() != self._pid:
-            message = f"{self._url} was opened by process {self._pid}, of which this one is a fork"
-            raise StoreUnavailable(message, "open the store in the process that uses it")
 
     def _exchange(self, method: str, url: str, path: str, request: Json) -> Json:
         try:
