@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import resource
 import shutil
+import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from bridge.consensus.quorum import Append, Appended
 from bridge.journal import Fence
+from sidecar.store.backends import backend_for
 from sidecar.store.sqlite.connection import LOG_BYTES, PART_BYTES, file_identity
 from sidecar.store.sqlite.store import SqliteStore
 from sidecar.util import host
@@ -111,3 +114,27 @@ def test_file_status_matches_the_systems(tmp_path: Path, monkeypatch: pytest.Mon
         assert file_identity(file) == (told.st_dev, told.st_ino)
         with pytest.raises(FileNotFoundError, match="nobody"):
             stat_file(tmp_path / "nobody")
+
+
+async def test_sqlite_syncs_each_commit_before_it_is_acknowledged(tmp_path, monkeypatch) -> None:
+    """A kill cannot show a missing sync, since the page cache outlives the process."""
+    levels, connect = [], sqlite3.connect
+
+    class Observed(sqlite3.Connection):
+        def execute(self, statement, *parameters):
+            if statement.startswith("BEGIN IMMEDIATE") and self.is_journal():
+                levels.append(super().execute("PRAGMA synchronous").fetchone()[0])
+            return super().execute(statement, *parameters)
+
+        def is_journal(self):
+            return super().execute("PRAGMA database_list").fetchone()[2].endswith("/journal.db")
+
+    monkeypatch.setattr(sqlite3, "connect", partial(connect, factory=Observed))
+    url, full = f"sqlite:///{tmp_path / 'journal.db'}", 2
+    store = await backend_for(url).open(url)
+    try:
+        levels.clear()
+        await written(store, await first_append(store), 3)
+    finally:
+        await store.close()
+    assert {*levels} == {full}
