@@ -10,7 +10,7 @@ SOURCES := .
 SEEDS ?= 1000
 LOCKED := --universal --generate-hashes --python-version 3.11 --quiet --custom-compile-command "make lock"
 
-.PHONY: venv prepare demo test test-rest test-all bench applications chaos generate simulate mutations check lint docs format lock clean help
+.PHONY: venv prepare demo test test-ci test-all bench agents applications chaos generate simulate mutations check lint docs format lock clean help
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -22,19 +22,22 @@ demo: $(READY) ## kill an agent in the middle of its work and watch the task fin
 test: $(READY) ## the quick suites: unit tests, the SQLite store and a few real kills (about two minutes)
 	@$(BIN)/python -m tests.suites --quick
 
-test-rest: $(READY) ## the other suites as CI runs them: the heavy ones only if their paths have changed
-	@$(BIN)/python -m tests.suites --rest $(ARGS)
+test-ci: $(READY) ## the tests in tests/ci.txt, which CI runs after make test (about twenty minutes)
+	@$(BIN)/python -m tests.suites --ci $(ARGS)
 
-test-all: $(READY) ## every suite, with the full matrices; ARGS="hosts chaos" runs only these
+test-all: $(READY) ## all suites, with their matrices (up to two hours); ARGS="hosts chaos" runs only these
 	@$(BIN)/python -m tests.suites $(ARGS)
 
 venv: $(READY) ## only the environment, .venv
 
-prepare: $(READY) ## install and build now what the slow suites would on first use; ARGS="--due images packages" suffices for CI
+prepare: $(READY) ## install and build now what the slow suites would on first use; ARGS="images ci" suffices for CI
 	@nice -n 19 $(BIN)/python -m tests.prepare $(ARGS)
 
 bench: $(READY) ## measure on this machine, beside the direct agent; ARGS=--quick takes a minute, ARGS="--against COMMIT" ten
 	@$(BIN)/python -m benchmarks$(if $(filter --against%,$(ARGS)),.compare) $(ARGS)
+
+agents: $(READY) ## kill the published agents and coding agents at every step (over an hour)
+	@$(BIN)/python -m tests.suites agents
 
 applications: $(READY) ## kill whole applications in every model call and tool; ARGS="agentlings --way kill --at tool2"
 	@$(BIN)/python -m tests.applications $(ARGS)

@@ -47,7 +47,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             cases[test] += 1
             if cases[test] % 2 == 0:
                 item.add_marker("matrix")
-        is_random = hasattr(getattr(item, "obj", None), "hypothesis") or item.get_closest_marker("no_cover")
+        is_random = hasattr(getattr(item, "obj", None), "hypothesis")
         if item.nodeid.startswith("tests/unit/bridge/") and is_random:
             item.add_marker("random")
         parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()

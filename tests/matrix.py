@@ -1,4 +1,4 @@
-"""Selects the cases of a parametrised test that CI runs. ``make test-all`` runs the others too."""
+"""Selects the cases of a parametrised test that ``make test`` and CI may run. ``make test-all`` runs all."""
 
 import pytest
 

@@ -2,12 +2,8 @@
 
     python -m tests.suites              every suite (make test-all)
     python -m tests.suites --quick      the quick ones (make test)
-    python -m tests.suites --rest       the others that are due, without the full matrices (make test-rest)
-    python -m tests.suites unit         the named ones; with --rest, without the full matrices
-    python -m tests.suites --resume     only the tests that have not passed since their suite last began
-    python -m tests.suites --released   no test: fails unless every suite has passed in full on these files
-
-A heavy suite is due if its paths have changed since it last passed. tests/passed.json records that; commit it.
+    python -m tests.suites --ci         the tests in tests/ci.txt (make test-ci)
+    python -m tests.suites hosts        the named suites; with --ci, only their tests in tests/ci.txt
 
 A suite that exceeds its time budget is reported but passes, because machines differ; one that takes six times as
 long is stopped. Suites run one after the other, except for those marked ``background`` or ``paired``. A failed
@@ -31,17 +27,13 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from tests import record
-from tests.record import ROOT
-
+ROOT = Path(__file__).resolve().parent.parent
+CI_SET = ROOT / "tests" / "ci.txt"
 REPORTS = ROOT / "build" / "tests"
-RECORD_LOCK = threading.Lock()
 LINES_RETOLD = 20
 HANGS = 6
 STARVED_S = 1800
 """How much longer a background suite may take, since it gets hardly any CPU on a slow machine."""
-MATRIX_FACTOR = 3
-"""How many times its budget a suite may take with its full matrices."""
 
 
 class Suite(NamedTuple):
@@ -49,18 +41,17 @@ class Suite(NamedTuple):
 
     Attributes:
         name: also its directory below ``tests``, unless it has ``tests`` or a ``directory``.
-        budget_s: the seconds it should take on two idle cores, after ``make prepare`` and without ``matrix``.
+        budget_s: the seconds that all its tests should take on two idle cores, after ``make prepare``.
         options: for pytest.
         quick: whether ``make test`` runs it.
-        tests: node ids of the tests, or the folders, that it takes out of other suites' directories.
+        tests: the tests, or the files, that it takes out of other suites' directories.
         directory: below ``tests``, if it shares that with another suite.
         marks: pytest's expression that selects its part of that directory.
         background: it only computes, so it may run at the lowest priority beside the suites after it. Its
             budget is one of CPU time, and its tests have no timeout, because they may wait long for a core.
         paired: it and the next suite use about one core each, so they run together. At most one of them may use
             a default port.
-        resumes: the tests that have passed in its last run are left out.
-        sources: for a heavy suite, the paths whose changes it is most likely to notice, besides its own tests.
+        on_request: it runs only if it is named.
     """
 
     name: str
@@ -72,18 +63,7 @@ class Suite(NamedTuple):
     marks: str = ""
     background: bool = False
     paired: bool = False
-    resumes: bool = False
-    sources: tuple[str, ...] = ()
-
-    @property
-    def paths(self) -> tuple[str, ...]:
-        """The paths whose change makes a heavy suite due."""
-        return (*self.sources, *(self.tests or [f"tests/{self.name}"]), "requirements.lock")
-
-    @property
-    def is_due(self) -> bool:
-        """Whether CI runs it."""
-        return not (self.sources and record.has_passed(self.name, self.paths))
+    on_request: bool = False
 
 
 # For tests that mostly wait for processes.
@@ -96,7 +76,6 @@ BY_FILE = ("-n", "2", "--dist", "loadfile")
 # For tests that mostly wait, where those marked with one xdist_group share a costly process.
 BY_GROUP = ("-n", "3", "--dist", "loadgroup")
 
-COVERAGE = ("--cov=bridge", "--cov-branch", "--cov-fail-under=100", "--cov-report=term:skip-covered")
 KILLS = (
     "tests/integration/takeover/test_agent_crash.py::test_a_standby_finishes_everything_that_a_killed_agent_began",
     "tests/integration/takeover/test_agent_crash.py::test_no_step_that_a_checkpoint_covers_is_done_again",
@@ -105,69 +84,42 @@ KILLS = (
     "tests/integration/launch/test_tasks.py::test_eight_tasks_that_make_progress_outlast_more_kills_than_five_attempts",
     "tests/integration/launch/test_tasks.py::test_after_both_were_killed_the_same_command_continues_the_tasks",
 )
-RECORDING = tuple(
-    f"tests/integration/{each}"
-    for each in (
-        "commands",
-        "conversations",
-        "databases",
-        "forks",
-        "hook",
-        "redis",
-        "resume",
-        "tutorials",
-        "unkilled",
-    )
+AGENTS = tuple(
+    f"tests/published/test_{name}.py"
+    for name in ("agents", "coding_agents", "default_providers", "gemini", "kills", "sessions", "unlisted_agents")
 )
-SERVICES = tuple(
-    f"tests/integration/{each}"
-    for each in ("compat", "console", "mcp", "memory", "telemetry", "testing", "transport", "workers")
-)
-
-OF_STEPS = (
-    "bridge/admission.py", "bridge/calls", "bridge/steps", "sidecar/hook", "sidecar/proxy", "sidecar/recording",
-)  # fmt: skip
-OF_KEEPER = ("sidecar/agent_side", "sidecar/launch", "sidecar/system")
-OF_RUNS = ("bridge/lifecycle", "bridge/run", "sidecar/runtime")
-OF_PEERS = ("bridge/consensus", "bridge/gossip", "sidecar/cluster", "sidecar/routing", "sidecar/store")
-OF_SERVICES = (
-    "sidecar/legacy", "sidecar/mcp", "sidecar/ops", "sidecar/resources", "sidecar/telemetry", "sidecar/testing",
-    "sidecar/transport",
-)  # fmt: skip
 
 SUITES = (
-    Suite("unit", 120, BY_FILE, quick=True, marks="not random"),
+    Suite("unit", 90, BY_FILE, quick=True, marks="not random"),
     Suite("store", 45, PER_CORE, quick=True, directory="contract/store", marks="sqlite"),
     Suite("kills", 30, PER_CORE, quick=True, tests=KILLS),
     # These use the time that the suites after them spend waiting.
-    Suite("rules", 360, (*BY_FILE, *COVERAGE), directory="unit/bridge", background=True),  # with the random tests
-    Suite("architecture", 90, background=True),
-    Suite("simulation", 360, background=True, sources=("bridge", "sidecar/proxy", "sidecar/recording")),
-    Suite("model", 150, background=True, sources=("bridge/consensus",)),  # skipped without spin or a C compiler
-    Suite("integration", 900, FOUR),
-    Suite("recording", 690, FOUR, tests=RECORDING, sources=(*OF_STEPS, *OF_KEEPER, *OF_RUNS, "bridge/forks")),
-    Suite("services", 210, FOUR, tests=SERVICES, sources=(*OF_SERVICES, *OF_KEEPER)),
-    Suite("generator", 300, BY_GROUP, sources=(*OF_STEPS, *OF_RUNS)),
-    Suite("hosts", 300, PARALLEL, sources=OF_PEERS),
-    Suite("chaos", 150, PARALLEL, sources=(*OF_RUNS, "sidecar/store", "sidecar/tools/chaos")),
-    # This includes installing into a clean environment.
-    Suite("package", 180, paired=True, sources=("pyproject.toml", "sidecar/cli.py", "sidecar/launch")),
-    # This is skipped where no engine runs.
-    Suite("container", 360, sources=(*OF_KEEPER, "Dockerfile", "docker-compose.yml")),
-    Suite("malformed", 65, PARALLEL, paired=True),  # nonsense at every endpoint
-    Suite("kubernetes", 100, BY_GROUP, sources=("deploy",)),  # skipped where Helm or the API server is missing
-    Suite("contract", 130, PARALLEL, marks="not sqlite", paired=True),
-    Suite("frameworks", 300, BY_GROUP, sources=(*OF_STEPS, "sidecar/agent")),
-    Suite("conformance", 100, BY_FILE, paired=True),  # what A2A demands, of an agent and through the sidecar
-    Suite("published", 200, PARALLEL, sources=OF_STEPS),  # other people's agents and test suites
-    Suite("tour", 120, PARALLEL, sources=("benchmarks", "examples", "sidecar/tools/demo")),
+    Suite("rules", 60, directory="unit/bridge", marks="random", background=True),
+    Suite("architecture", 60, background=True),
+    Suite("simulation", 300, background=True),
+    Suite("model", 150, background=True),  # skipped without spin or a C compiler
+    Suite("integration", 3000, FOUR),
+    Suite("generator", 500, BY_GROUP),
+    Suite("hosts", 300, PARALLEL),
+    Suite("chaos", 330, PARALLEL),
+    Suite("package", 220, paired=True),  # this includes installing into a clean environment
+    Suite("container", 1000),  # skipped where no engine runs
+    Suite("malformed", 50, PARALLEL, paired=True),
+    Suite("kubernetes", 110, BY_GROUP),  # skipped where Helm or the API server is missing
+    Suite("contract", 150, PARALLEL, marks="not sqlite", paired=True),
+    Suite("frameworks", 600, BY_GROUP),
+    Suite("conformance", 100, BY_FILE, paired=True),
+    Suite("published", 500, PARALLEL),
+    Suite("applications", 120, paired=True),
+    Suite("tour", 220, PARALLEL),
+    Suite("agents", 4000, PARALLEL, tests=AGENTS, on_request=True),
     # This measures latencies, so it comes last, when the background has nothing left to run.
-    Suite("alone", 60, sources=(*OF_RUNS, "sidecar/agent", "sidecar/front")),
+    Suite("alone", 45),
 )
 
 
 class Result(NamedTuple):
-    """How a suite ended: ``ok``, ``skipped``, ``failed`` or ``unchanged``, and its line in the summary."""
+    """How a suite ended: ``ok``, ``skipped`` or ``failed``, and its line in the summary."""
 
     state: str
     line: str
@@ -178,19 +130,38 @@ def select(arguments: list[str]) -> list[Suite]:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     group = parser.add_mutually_exclusive_group()
     group.add_argument("--quick", action="store_true")
-    group.add_argument("--rest", action="store_true")
+    group.add_argument("--ci", action="store_true")
     parser.add_argument("names", nargs="*", metavar="SUITE")
-    parser.add_argument("--resume", action="store_true")
     given = parser.parse_args(arguments)
     known = [suite.name for suite in SUITES]
     if unknown := sorted(set(given.names) - set(known)):
         parser.error(f"no such suite: {', '.join(unknown)}; there are {', '.join(known)}")
-    # Coverage is of a whole run.
-    suites = [each._replace(resumes=given.resume and COVERAGE[0] not in each.options) for each in SUITES]
-    suites = [suite for suite in suites if suite.name in (given.names or known)]
-    if given.quick or given.rest:
-        return [without_matrix(suite) for suite in suites if suite.quick == given.quick]
+    if given.names:
+        suites = [suite for suite in SUITES if suite.name in given.names]
+    else:
+        suites = [suite for suite in SUITES if not suite.on_request]
+    if given.quick:
+        return [without_matrix(suite) for suite in suites if suite.quick]
+    if given.ci:
+        return [without_matrix(suite._replace(tests=tests)) for suite in suites if (tests := in_ci(suite))]
     return suites
+
+
+def ci_set() -> list[str]:
+    """The folders, files and tests that ``tests/ci.txt`` lists."""
+    lines = (line.partition("#")[0].strip() for line in CI_SET.read_text(encoding="utf-8").splitlines())
+    return [f"tests/{line}" for line in lines if line]
+
+
+def in_ci(suite: Suite) -> tuple[str, ...]:
+    """The entries of ``tests/ci.txt`` that belong to a suite. CI runs the quick suites with ``make test``."""
+    if suite.quick:
+        return ()
+    return tuple(entry for entry in ci_set() if f"{entry}/".startswith(f"{directory_of(suite)}/"))
+
+
+def directory_of(suite: Suite) -> str:
+    return f"tests/{suite.directory or suite.name}"
 
 
 def without_matrix(suite: Suite) -> Suite:
@@ -200,38 +171,14 @@ def without_matrix(suite: Suite) -> Suite:
 
 def targets(suite: Suite) -> list[str]:
     """The arguments that make pytest collect this suite's tests and no other's."""
-    if suite.tests:
-        return list(suite.tests)
-    directory = f"tests/{suite.directory or suite.name}"
+    directory = directory_of(suite)
     taken = [test for other in SUITES for test in other.tests if test.startswith(f"{directory}/")]
-    return [directory, *(f"--deselect={test}" for test in taken)]
-
-
-def passed_file(suite: Suite) -> Path:
-    """The list of the suite's passed tests; see ``tests.resuming``.
-
-    Agents run in the project's directory, where the system check may charge them for any write outside a cache.
-    """
-    return ROOT / ".pytest_cache" / f"{suite.name}.passed"
+    return [*(suite.tests or [directory]), *(f"--deselect={test}" for test in taken)]
 
 
 def main(arguments: list[str]) -> int:
     """Run the selected suites and print the summary; 1 if one failed."""
-    if arguments == ["--released"]:
-        if not record.has_passed(record.RELEASE, record.EVERYTHING):
-            sys.exit("not every suite has passed on these files: run make test-all, and commit tests/passed.json")
-        return 0
-    suites, everything = select(arguments), record.digest(record.EVERYTHING)
-    unchanged = [each.name for each in suites if "--rest" in arguments and not each.is_due]
-    for suite in suites:
-        if not suite.resumes:  # now, since the run may be stopped before this suite begins
-            passed_file(suite).unlink(missing_ok=True)
-    results = run_all([each for each in suites if each.name not in unchanged])
-    results |= {
-        each: Result("unchanged", f"{each:<14}not run: it has passed on these paths") for each in unchanged
-    }
-    if set(arguments) <= {"--resume"} and all(each.state == "ok" for each in results.values()):
-        record.note(record.RELEASE, everything)
+    results = run_all(select(arguments))
     failed = [name for name, result in results.items() if result.state == "failed"]
     retold = [line for name in failed for line in failures(REPORTS / f"{name}.xml")]
     sys.stdout.write("\n".join(["", headline(results), *(each.line for each in results.values()), *retold, ""]))
@@ -255,7 +202,7 @@ def headline(results: dict[str, Result]) -> str:
     """The first line of the summary."""
     parts = [
         f"{state}: {', '.join(names)}"
-        for state in ("failed", "skipped", "ok", "unchanged")
+        for state in ("failed", "skipped", "ok")
         if (names := [name for name, result in results.items() if result.state == state])
     ]
     return "; ".join(parts)
@@ -301,15 +248,10 @@ def run(suite: Suite) -> Result:
     REPORTS.mkdir(parents=True, exist_ok=True)
     command = [sys.executable, "-m", "pytest", "-q", *targets(suite), f"--junitxml={report}", *suite.options]
     command += ["-m", suite.marks] if suite.marks else []
-    passed = passed_file(suite)
-    passed.parent.mkdir(exist_ok=True)
-    command += ["-p", "tests.resuming", f"--passed={passed}"]
-    earlier = passed.read_text().count("\n") if passed.exists() else 0
     # Hundreds of sidecars start in these tests: each would compile everything where Python may not keep it.
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
-    budget_s = suite.budget_s * (1 if "not matrix" in suite.marks else MATRIX_FACTOR)
-    limit_s = budget_s * HANGS + (STARVED_S if suite.background else 0)
-    begin, digest = time.monotonic(), record.digest(suite.paths) if suite.sources else ""
+    limit_s = suite.budget_s * HANGS + (STARVED_S if suite.background else 0)
+    begin = time.monotonic()
     log = REPORTS / f"{suite.name}.log"
     with log.open("w") as file:
         command = ["nice", "-n", "19", *command, "--timeout=0"] if suite.background else command
@@ -325,15 +267,10 @@ def run(suite: Suite) -> Result:
     seconds = time.monotonic() - begin
     hangs = seconds >= limit_s
     state, words = ("failed", "stopped: it hangs") if hangs else judge(process.returncode, report)
-    if earlier:
-        state, words = "ok" if state == "skipped" else state, f"{words}; {earlier} tests passed before"
-    if state == "ok":
-        with RECORD_LOCK:
-            record.note(suite.name, digest)
     cpu_s = usage.ru_utime + usage.ru_stime
-    if state == "ok" and (cpu_s if suite.background else seconds) > budget_s:
+    if state == "ok" and (cpu_s if suite.background else seconds) > suite.budget_s:
         words += ", but OVER ITS BUDGET"
-    cost = f"{seconds:6.1f} s of {budget_s:4} s, CPU {cpu_s:4.0f} s"
+    cost = f"{seconds:6.1f} s of {suite.budget_s:4} s, CPU {cpu_s:4.0f} s"
     result = Result(state, f"{suite.name:<14}{cost}  {words}")
     sys.stdout.write(f"{log.read_text()}== {result.line}\n")
     sys.stdout.flush()

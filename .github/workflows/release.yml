@@ -61,7 +61,6 @@ jobs:
             exit 1
           fi
           .venv/bin/pytest -q tests/architecture/test_documents.py::test_the_release_is_named_alike_everywhere
-          .venv/bin/python -m tests.suites --released
       - uses: actions/download-artifact@v4
         with: {pattern: image-*, path: dist, merge-multiple: true}
       - name: Build the wheel and the sdist

@@ -264,3 +264,5 @@ APPLICATIONS = {
         Langflow,
     )
 }  # fmt: skip
+QUICK = ("agentlings", "langgraph_dev")
+"""The applications that CI kills."""

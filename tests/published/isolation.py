@@ -25,13 +25,18 @@ _NO_NAMESPACE = 77
 
 
 def output_of(module, *arguments):
-    """Returns the JSON that a module prints. Skips the test if the module can have no namespace."""
+    """Returns the JSON that a module prints."""
+    return json.loads(run(module, *arguments))
+
+
+def run(module, *arguments):
+    """Returns the output of a module that must succeed. Skips the test if the module can have no namespace."""
     command = [sys.executable, "-m", module, *map(str, arguments)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     if done.returncode == _NO_NAMESPACE:
         pytest.skip(done.stderr.strip())
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)
+    assert done.returncode == 0, done.stdout[-4000:] + done.stderr
+    return done.stdout
 
 
 def enter():
