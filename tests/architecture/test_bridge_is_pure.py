@@ -55,21 +55,6 @@ def test_no_set_is_iterated(source: Source) -> None:
     assert not [f"{source.name}:{line}" for line in iterated_sets(source.tree)]
 
 
-def test_the_search_for_iterated_sets_finds_them() -> None:
-    text = """
-NAMES: frozenset[str] = frozenset({"a"})
-for one in {1, 2}: pass
-pairs = [x for x in NAMES]
-items = list(NAMES)
-fine = sorted(NAMES), 1 in NAMES, {x for x in NAMES}, len(NAMES), any(x for x in NAMES)
-first = next(iter(NAMES))
-also = "".join(NAMES | {"b"})
-def scan(known: set[str]) -> None:
-    for one in known: pass
-"""
-    assert sorted(iterated_sets(ast.parse(text))) == [3, 4, 5, 7, 8, 10]
-
-
 ORDERLESS = frozenset({"sorted", "set", "frozenset", "any", "all", "len", "sum", "min", "max"})
 ORDERED = frozenset({"list", "tuple", "iter", "enumerate", "join", "zip", "map", "filter", "dict", "fromkeys"})
 

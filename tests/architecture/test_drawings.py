@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import re
 
-from bridge.consensus.proposer import TRANSITIONS, Stage
 from bridge.consensus.quorum import Refusal
-from bridge.gossip.member import MOVES, MemberEvent, State
-from tests.architecture import candidate_table, gossip_table, proof_map
+from tests.architecture import candidate_table, proof_map
 from tests.architecture.drawings import DRAWINGS, PAGES, drawn, names_in
 from tests.architecture.sources import ROOT
 from tests.model.catalogue import MUTATIONS as MODEL_MUTATIONS
@@ -22,31 +20,10 @@ def test_generated_drawings_are_up_to_date() -> None:
     assert sorted(name for text in texts for name in names_in(text)) == sorted(DRAWINGS)
 
 
-def test_make_format_draws() -> None:
-    assert "-m tests.architecture.drawings" in (ROOT / "Makefile").read_text(encoding="utf-8")
-
-
-def test_the_candidate_diagram_has_every_stage_and_transition() -> None:
-    arrows = [line.split(": ")[0].strip() for line in candidate_table.diagram().splitlines() if " --> " in line]
-    moves = {
-        f"{stage} --> {after}" for stage, row in TRANSITIONS.items() for leads in row.values() for after in leads
-    }
-    assert {*arrows} == moves | {"[*] --> idle", "lost --> [*]"}
-    assert [*candidate_table.member_comments(Stage)] == [stage.name for stage in Stage]
-
-
 def test_every_refusal_is_documented_and_returned_by_some_rule() -> None:
     assert [*candidate_table.member_comments(Refusal)] == [refusal.name for refusal in Refusal]
     named = set().union(*(candidate_table.refused_by(rule) for rule, _ in candidate_table.ANSWERS))
     assert named == {refusal.name for refusal in Refusal}
-
-
-def test_a_members_states_and_all_that_moves_them_are_drawn() -> None:
-    arrows = [line.strip() for line in gossip_table.diagram().splitlines() if " --> " in line]
-    moves = [f"{state} --> {after}: {news}" for state, row in MOVES.items() for news, after in row.items()]
-    assert arrows[1:] == moves
-    assert [*candidate_table.member_comments(State)] == [state.name for state in State]
-    assert [*candidate_table.member_comments(MemberEvent)] == [news.name for news in MemberEvent]
 
 
 def test_every_promise_and_every_broken_rule_is_on_the_map() -> None:

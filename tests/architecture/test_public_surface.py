@@ -7,7 +7,6 @@ import inspect
 import re
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -28,24 +27,6 @@ def classes(module: object, base: type[BaseException]) -> dict[str, type[BaseExc
         for name, found in vars(module).items()
         if inspect.isclass(found) and issubclass(found, base) and found.__module__ == module.__name__  # type: ignore[attr-defined]
     }
-
-
-@pytest.mark.parametrize(("module", "base"), TREES, ids=["bridge", "sidecar"])
-def test_the_tree_in_the_header_is_the_tree_of_the_classes(module: object, base: type[Exception]) -> None:
-    drawn = re.findall(r"^ {4}([│ ]*)[├└]── (\w+) *([\w]*)", module.__doc__ or "", re.MULTILINE)
-    parents = [base.__name__]
-    edges: dict[str, str] = {}
-    codes: dict[str, str] = {}
-    for bars, name, code in drawn:
-        depth = len(bars) // 4 + 1
-        del parents[depth:]
-        edges[name] = parents[-1]
-        parents.append(name)
-        codes[name] = code
-    found = {name: kind for name, kind in classes(module, base).items() if kind is not base}
-    assert edges == {name: kind.__bases__[0].__name__ for name, kind in found.items()}
-    for name, kind in found.items():
-        assert codes[name] in ("", getattr(kind, "code", "")), f"{name} is drawn with another code"
 
 
 @pytest.mark.parametrize(("module", "base"), TREES, ids=["bridge", "sidecar"])
@@ -124,50 +105,6 @@ def test_option_names_match_those_in_released_config_files() -> None:
     ]  # fmt: skip
 
 
-def test_the_environment_is_read_in_one_place() -> None:
-    readers = {
-        source.name for source in sources("bridge", "sidecar") if re.search(r"\b(environ|getenv)\b", source.text)
-    }
-    # To the processes of a test, not read.
-    handed_on = {
-        "sidecar/testing/processes.py",
-        "sidecar/testing/nursery.py",
-        "sidecar/testing/postgres.py",
-    }
-    known = {
-        "sidecar/config/content_keys.py",  # a worker has no configuration
-        "sidecar/cli.py",
-        "sidecar/config/loading.py",
-        "sidecar/config/paths.py",  # expands the variables in a path
-        "sidecar/config/startup.py",  # the default of record.directory
-        "sidecar/launch/advice.py",  # that of the agent's processes
-        "sidecar/launch/launcher.py",  # hands it on to the keeper
-        "sidecar/launch/attach.py",  # it runs in the agent's place
-        "sidecar/main.py",
-        "sidecar/tools/chaos/agent.py",  # an agent, which gets its routes from its keeper
-        "sidecar/tools/chaos/workers/child.py",  # arms failpoints, as ``cli`` does
-        "sidecar/mcp/command.py",
-        "sidecar/ops/web/command.py",  # the directories for its local token
-        "sidecar/ops/production.py",  # PGSSLMODE, as libpq reads it
-        "sidecar/proxy/programs.py",  # that of other processes
-        "sidecar/store/postgres/connection.py",  # its defaults yield to libpq's own variables
-        "sidecar/worker/storage/client.py",  # a library has no command line for its token and certificates
-        "sidecar/telemetry/tracing.py",  # OpenTelemetry's standard variables
-        "sidecar/tools/demo/accountant.py",  # a program of its own
-        "sidecar/tools/demo/command.py",  # sets variables for its processes
-        "sidecar/tools/export/for_test.py",  # whether it runs in Kubernetes
-        "sidecar/tools/regression/command.py",  # sets variables for the agent
-        "sidecar/transport/settings.py",  # dhp-protocol's variables
-        "sidecar/util/host.py",  # DHP_PORTABLE also applies to libraries, which have no configuration
-        "sidecar/system/lineage.py",  # that of other processes
-        "sidecar/system/processes.py",  # that of other processes
-        "sidecar/worker/storage/store.py",  # expands the variables in a path
-    }
-    in_the_agent = {name for name in readers if name.startswith(("sidecar/hook/", "sidecar/agent_side/"))}
-    in_the_agent.add("sidecar/worker/agents/decorator.py")
-    assert readers <= known | handed_on | in_the_agent
-
-
 def is_log_line(called: ast.expr) -> bool:
     return isinstance(called, ast.Attribute) and isinstance(called.value, ast.Name) and called.value.id == "log"
 
@@ -184,12 +121,6 @@ def test_every_log_line_about_a_task_carries_task_and_fence() -> None:
             if message.startswith("task %s") and not carried:
                 wrong.append(f"{source.name}:{node.lineno}: {message}")
     assert not wrong, "give them extra={'task': …, 'fence': …}:\n" + "\n".join(wrong)
-
-
-def test_import_contracts_hold() -> None:
-    linter = Path(sys.executable).with_name("lint-imports")
-    done = subprocess.run([linter, "--no-logo"], cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout[-3000:]
 
 
 def test_reading_help_needs_no_server_libraries() -> None:

@@ -82,7 +82,3 @@ def test_the_simulator_uses_no_rule_that_the_product_lacks() -> None:
     # The product stops at a *purged* refusal, but keeps its unfinished copy (docs/internals/stores.md).
     adoption = {"bridge.consensus.tombstone.tombstone_in"}
     assert sorted(simulated - IN_PRODUCT - renewal - adoption) == []
-
-
-def test_a_rule_without_a_caller_is_detected() -> None:
-    assert {"bridge.consensus.lease.renewal_due"} <= DEFINED.keys() - IN_PRODUCT

@@ -665,7 +665,3 @@ ACTIONS: dict[type[do.Action], Callable[[RunAdapter, Any], object]] = {
     do.Warn: lambda self, action: self.kernel.fired.update([f"warning: {action.code}"]),
     do.Deliver: lambda self, action: self._inputs.appendleft((action.input, 0)),
 }
-
-NOT_MODELLED: dict[type[do.Action], str] = {
-    do.AskForCredentials: "agents need no credentials",
-}

@@ -3,8 +3,6 @@
     python -m tests.simulation.simulate --seeds 1000            seeds 0 to 999
     python -m tests.simulation.simulate --seeds 1000 --first 5000 --workers 1
     python -m tests.simulation.simulate --seed 17               one seed, with its trace
-    python -m tests.simulation.simulate --seeds 50000 --every 50 --coverage
-                                                                what of bridge/ every fiftieth of them reaches
 
 It prints the range, the pace, how often each fault really fired, and the first failing seeds with the command that
 repeats them; its status is 1 if any failed. Each worker is a process of its own: nothing is shared but the totals.
@@ -23,7 +21,6 @@ from itertools import repeat
 from typing import NamedTuple
 
 from bridge.errors import InvariantViolation
-from tests.simulation.reached import reach
 from tests.simulation.world import World
 
 SLICE = 50
@@ -118,13 +115,10 @@ def main(args: Sequence[str] | None = None) -> int:
     parser.add_argument("--first", type=int, default=0, help="the first one")
     parser.add_argument("--workers", type=int, default=os.cpu_count() or 1, help="processes (default: each core)")
     parser.add_argument("--every", type=int, default=1, help="only every so-manieth seed of the range")
-    parser.add_argument("--coverage", action="store_true", help="and what of bridge/ they reach (3 times slower)")
     parser.add_argument("--seed", type=int, help="only this one, with its trace")
     asked = parser.parse_args(args)
     if asked.seed is not None:
         return show(asked.seed)
-    if asked.coverage:
-        return reach(asked.first, asked.seeds, asked.every, asked.workers)
     began = time.monotonic()
     found = run_all(asked.first, asked.seeds, asked.workers, asked.every)
     took = time.monotonic() - began

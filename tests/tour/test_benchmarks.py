@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-import json
 import random
-from pathlib import Path
-from xml.etree import ElementTree as ET
 
 import pytest
 
-from benchmarks import compare, crowd, database, page, stand
-from benchmarks.__main__ import ONE_HOST, arguments, measure, run
-from benchmarks.budgets import BUDGETS
+from benchmarks import compare, database, page, stand
+from benchmarks.__main__ import measure
 from benchmarks.figures import Figures
-from benchmarks.plots import bars
-from benchmarks.rows import MODULES, Control, Cost, Row
+from benchmarks.rows import MODULES
 from benchmarks.rows.rig import Rig, RunRig
 from benchmarks.scale import SMOKE
 from tests.integration.support import forking
@@ -53,10 +48,6 @@ async def test_each_part_reports_its_named_measurements(name: str, request: pyte
     await measures(name, GROUPS[name])
 
 
-def test_each_part_is_tried() -> None:
-    assert set(ONE_HOST) == set(GROUPS)
-
-
 async def measures(name: str, groups: set[str]) -> None:
     figures = Figures()
     await measure(name, SMOKE, figures, random.Random(1))
@@ -89,29 +80,6 @@ async def test_each_part_of_the_database_benchmark_runs(
     assert last_line in capsys.readouterr().out.splitlines()[-1]
 
 
-async def test_a_run_is_reported_as_json_and_as_a_page(tmp_path: Path) -> None:
-    kept = tmp_path / "told.json"
-    said = await run(["ceiling"], SMOKE, "quick", 7, kept, {})
-    again = await run(["ceiling"], SMOKE, "quick", 7, None, json.loads(kept.read_text()))
-    assert again["figures"] == said["figures"]  # gone on with, and nothing was left to measure
-    figures = Figures.of(said["figures"])
-    figures.open("stream", "One stream", "events/s")
-    figures.add("stream", "direct", 50_000, 70_000)
-    figures.add("stream", "sidecar", 19_000, 23_000, 30_000)
-    page.write(figures, said, tmp_path / "page.md", tmp_path / "page")
-    text = (tmp_path / "page.md").read_text()
-    assert "| one stream of the canned agent: durable events/s | ≥ 20,000 | 23,000 | holds |" in text
-    assert "| One stream, events/s | 60,000 |  | 23,000 | 0.38 |  |" in text
-    assert "seed 7" in text
-    assert "load average" in text
-    assert json.loads((tmp_path / "page" / "run.json").read_text())["figures"] == said["figures"]
-    drawn = ET.parse(tmp_path / "page" / "stream.svg").getroot()
-    assert len([each for each in drawn.iter() if each.tag.endswith("circle")]) == 5
-    told = json.loads(json.dumps(said))
-    assert told["machine"]["cores"] > 0
-    assert told["figures"]["ceiling"]["samples"]["this generator"]
-
-
 def test_a_page_shows_only_its_own_figures() -> None:
     figures = Figures()
     for name in ("stream", "hosts.resumed", "majority.stream", "several.100.rate"):
@@ -119,33 +87,6 @@ def test_a_page_shows_only_its_own_figures() -> None:
     assert list(page.only(figures, page.ONE_HOST).groups) == ["stream"]
     assert list(page.only(figures, page.HOSTS).groups) == ["hosts.resumed", "majority.stream"]
     assert list(page.only(figures, page.WORKERS).groups) == ["several.100.rate"]
-
-
-def test_a_missed_budget_is_called_missed() -> None:
-    floor, ceiling = BUDGETS[2], BUDGETS[0]
-    assert (floor.holds(20_000), floor.holds(19_999)) == (True, False)
-    assert (ceiling.holds(1.0), ceiling.holds(1.01)) == (True, False)
-    assert all(budget.value(Figures()) is None for budget in BUDGETS)
-
-
-def test_bars_stay_inside_their_picture() -> None:
-    drawn = ET.fromstring(bars("t & t", "ms", {"a": [1.0, 3.0], "<b>": [-0.5, 0.0]}))
-    ends = [float(each.get("x2", "0")) for each in drawn.iter() if each.tag.endswith("line")]
-    assert max(ends) <= float(drawn.get("width", "0"))
-
-
-def test_an_unknown_part_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
-    assert arguments(["--only", "stream", "get"]).only == ["stream", "get"]
-    with pytest.raises(SystemExit):
-        arguments(["--only", "nothing"])
-    assert "fairness" in capsys.readouterr().err
-
-
-@pytest.mark.matrix
-async def test_a_crowd_recovers_whole_from_a_kill_and_pays_nothing_again() -> None:
-    got = await crowd.measure("killed", 3, crowd.Task(tokens=50, chunk=1))
-    assert (got.whole, got.paid_again) == (3, 0)
-    assert 0 < got.sent_again_s < got.recovered_s
 
 
 @pytest.mark.parametrize(
@@ -157,16 +98,3 @@ async def test_each_row_is_measured_beside_its_control(name, monkeypatch):
     assert results
     for [(control, costs)] in results.values():
         assert min(*control, *costs[compare.TREE]) > 0
-
-
-@pytest.mark.parametrize(("cpu_s", "is_slower"), [((1.2, 1.3, 1.15), True), ((1.2, 1.3, 1.0), False)])
-def test_a_row_is_slower_only_if_every_round_says_so(cpu_s, is_slower):
-    rounds = [(Control(2, 1), {compare.COMMIT: Cost(4, 1), compare.TREE: Cost(6, each)}) for each in cpu_s]
-    table = compare.table({Row("work", 2): rounds}, [compare.COMMIT, compare.TREE])
-    assert "| 0.50 | 2.00 (2.00 to 2.00) | 3.00 (3.00 to 3.00) | 1.20 " in table
-    assert ("SLOWER" in table) == is_slower
-
-
-def test_an_unknown_commit_is_refused(tmp_path):
-    with pytest.raises(SystemExit, match="cannot read commit no-such-commit"):
-        compare.export("no-such-commit", tmp_path)

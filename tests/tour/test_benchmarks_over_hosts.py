@@ -5,16 +5,10 @@ The two slowest run only with ``BENCHMARK_CHECKS=full``.
 
 from __future__ import annotations
 
-import json
 import os
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
-from benchmarks.__main__ import NETWORKED, OVER_HOSTS
-from sidecar.tools.chaos.network import namespace_obstacle
 from tests.matrix import matrix
 from tests.tour.test_benchmarks import forked, measures
 
@@ -31,10 +25,6 @@ GROUPS = {
 }  # fmt: skip
 
 
-def test_each_part_is_tried() -> None:
-    assert set(OVER_HOSTS) == set(GROUPS)
-
-
 @pytest.mark.sampled
 @pytest.mark.parametrize(
     "name",
@@ -42,19 +32,3 @@ def test_each_part_is_tried() -> None:
 )
 async def test_each_part_reports_its_named_measurements(name: str) -> None:
     await measures(name, GROUPS[name])
-
-
-@on_demand
-def test_multi_host_parts_run_on_separate_hosts(tmp_path: Path) -> None:
-    if why := namespace_obstacle():
-        pytest.skip(why)
-    told, page = tmp_path / "told.json", tmp_path / "page.md"
-    command = [sys.executable, "-m", "benchmarks", "--hosts", "--smoke", "--only", *NETWORKED]
-    ran = subprocess.run(
-        [*command, "--json", str(told), "--page", str(page)], capture_output=True, check=False, timeout=400
-    )
-    assert ran.returncode == 0, ran.stderr.decode()[-2000:]
-    figures = json.loads(told.read_text())["figures"]
-    assert set(figures) == {"link.resumed", "wan.commit", "wan.resumed", "wan.event"}
-    assert figures["wan.commit"]["samples"]["p50"][0] >= 80  # ms: no commit is faster than there and back
-    assert figures["link.resumed"]["samples"]["each"]

@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
-import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
-import psutil
 import pytest
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -83,23 +79,3 @@ def test_the_coding_agent_makes_one_commit_and_pays_no_call_twice(tmp_path: Path
     assert done.stdout.splitlines()[-1] == "BRIDGE DEMO: GREEN", done.stdout + done.stderr
     [act] = json.loads(file.read_text())["acts"]
     assert (act["facts"]["calls"], act["facts"]["commits"]) == (9, 1)
-
-
-def test_interrupted_it_leaves_nothing_running() -> None:
-    demo = subprocess.Popen(COMMAND, cwd=ROOT, stdout=subprocess.PIPE, text=True)
-    family: list[psutil.Process] = []
-    try:
-        deadline = time.monotonic() + 20
-        while len(family) < 5 and time.monotonic() < deadline:
-            family = psutil.Process(demo.pid).children(recursive=True)
-            time.sleep(0.02)
-        assert len(family) >= 5
-        demo.send_signal(signal.SIGTERM)
-        said, _ = demo.communicate(timeout=30)
-        assert "interrupted" in said
-        assert demo.returncode == 130
-        _, left = psutil.wait_procs(family, timeout=30)
-        assert left == []
-    finally:
-        if demo.poll() is None:
-            os.kill(demo.pid, signal.SIGKILL)

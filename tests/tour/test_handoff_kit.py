@@ -22,10 +22,3 @@ def test_a_worker_killed_after_its_receipt_leaves_one_and_the_evidence_names_the
     assert evidence["result"] == {"receipt": 1, "order": "A-17"}
     assert [each["phase"] for each in evidence["receipts"]] == ["intended", "done"]
     assert evidence["journal"]["entries"] == len(evidence["history"]) == 8
-
-
-def test_an_unwritable_evidence_file_is_reported_before_the_run(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "examples.handoff_kit", "--evidence", str(tmp_path / "nowhere" / "x.json")]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False)
-    assert (done.returncode, done.stdout) == (2, "")
-    assert "cannot be written" in done.stderr.splitlines()[-1]

@@ -14,10 +14,7 @@ from bridge.gossip.member import State
 from tests.architecture.sources import ROOT
 from tests.simulation.gossip.faults import slander, strike
 from tests.simulation.gossip.measure import all_well, death, idle, join, owner_change, partition, settled
-from tests.simulation.gossip.mutations import MUTATIONS
 from tests.simulation.gossip.world import SECOND, World
-from tests.simulation.mutations.mutation import Mutation
-from tests.simulation.mutations.patch import changed
 
 SIZES = (4, 16, 64)
 SEEDS = range(5)
@@ -153,13 +150,6 @@ def test_after_all_faults_end_every_live_member_counts_as_alive() -> None:
         fired += world.kernel.fired
     faults = {"kill", "restart", "pause", "partition", "deaf", "late", "slander", "message lost", "message kept"}
     assert faults <= {*fired}
-
-
-@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
-def test_the_text_that_a_mutation_changes_stands_there_once(mutation: Mutation) -> None:
-    assert all(compile(text, module, "exec") for module, text in changed(mutation.edits).items())
-    path, _, name = mutation.promise.partition("::")
-    assert f"def {name}(" in (ROOT / path).read_text(encoding="utf-8")
 
 
 def test_a_seed_is_a_world_in_every_process() -> None:

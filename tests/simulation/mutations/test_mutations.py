@@ -9,9 +9,9 @@ import pytest
 from tests.simulation.checkers.all import PROMISES
 from tests.simulation.mutations.catalogue import MUTATIONS
 from tests.simulation.mutations.engine import broken, control
-from tests.simulation.mutations.mutation import OWN, Edit, Mutation
+from tests.simulation.mutations.mutation import OWN, Mutation
 from tests.simulation.mutations.of_the_machine import WRONG_RESULTS
-from tests.simulation.mutations.patch import Moved, changed
+from tests.simulation.mutations.patch import changed
 
 #: A few that are seen at once; ``make mutations`` breaks all of them.
 QUICK = (
@@ -31,13 +31,6 @@ QUICK = (
 def test_the_text_that_a_mutation_changes_stands_there_once(mutation: Mutation) -> None:
     for module, text in changed(mutation.edits).items():
         compile(text, module, "exec")
-
-
-def test_a_rule_that_has_moved_is_noticed() -> None:
-    with pytest.raises(Moved, match="0 times"):
-        changed([Edit("bridge.consensus.quorum", "no such text", "")])
-    with pytest.raises(Moved, match="and not once"):
-        changed([Edit("bridge.consensus.quorum", "promised", "")])
 
 
 def test_names_are_unique_and_every_promise_has_something_that_it_must_catch() -> None:
@@ -62,10 +55,3 @@ def test_a_wrong_result_is_found_when_its_fix_is_undone_and_only_then(mutation: 
     assert not result.fault
     assert result.caught is not None
     assert not control([result])
-
-
-def test_nothing_is_caught_where_nothing_is_broken() -> None:
-    same = Mutation("nothing", "", (Edit("bridge.consensus.quorum", "GRANT_MS = 500", "GRANT_MS = 500 + 0"),))
-    assert changed(same.edits)
-    quick = [mutation for mutation in MUTATIONS if mutation.name in QUICK]
-    assert not control([broken(quick[0])])

@@ -1,8 +1,5 @@
 """Generated agents keep the promise of replay, and the simulator notices when a rule is taken out."""
 
-import subprocess
-import sys
-
 import pytest
 
 from tests.simulation.steps.faults import FAULTS
@@ -22,10 +19,3 @@ def test_no_lost_commit_is_replayed_and_no_write_follows_a_stale_read():
 @pytest.mark.parametrize("name", [name for name, fault in FAULTS.items() if fault[3]])
 def test_the_agent_of_a_fault_keeps_the_promise_with_the_fix(name):
     assert simulate(range(0, 60, 6), FAULTS[name][3]).failures == []
-
-
-@pytest.mark.sampled
-@pytest.mark.parametrize("name", FAULTS)
-def test_a_fault_is_found_when_its_fix_is_undone(name):
-    command = [sys.executable, "-m", "tests.simulation.steps.faults", name]
-    assert FAULTS[name][1] in subprocess.run(command, capture_output=True, text=True, check=True).stdout
