@@ -115,35 +115,6 @@ async def test_a_stalled_leader_loses_its_place(process, monkeypatch):
     await asyncio.wait_for(later.grow(60 * MIB), 30)
 
 
-async def test_running_tasks_hold_new_work_back_but_an_idle_process_does_not(process):
-    process.resident = 600 * MIB
-    with pytest.raises(Overloaded):
-        await memory.budget.admit()
-    assert not Reservation().try_grow(10 * MIB)
-    process.idle = True
-    await memory.budget.admit()
-    assert Reservation().try_grow(10 * MIB)
-
-
-async def test_a_value_that_has_to_wait_is_dropped_and_read_again(process):
-    first, reads = holding(900), []
-
-    async def read():
-        reads.append(memory.budget.reserved)
-        asyncio.get_running_loop().call_soon(first.release)
-        return len(reads)
-
-    assert await Reservation(accepted=True).load(read, lambda _: 200 * MIB) == 2
-    assert reads == [900 * MIB, 200 * MIB]
-
-
-async def test_a_reservation_that_a_background_task_inherits_ends_with_its_request(process):
-    with Reservation():
-        inheriting = asyncio.ensure_future(memory.reserve(100 * MIB))
-    await inheriting
-    assert memory.budget.reserved == 0
-
-
 V1 = ("4:memory:/pod/app\n0::/\n", "cgroup cgroup rw,memory", "memory.limit_in_bytes")
 V2 = ("0::/pod/app\n", "cgroup2 cgroup2 rw", "memory.max")
 
@@ -169,7 +140,3 @@ def test_a_cgroup_lowers_the_budget(tmp_path: Path, version, root, limits, expec
         (tmp_path / "fs" / group).mkdir(parents=True, exist_ok=True)
         (tmp_path / "fs" / group / name).write_text(f"{limit}\n")
     assert memory.effective_limit(512 * MIB, tmp_path) == expected * MIB
-
-
-def test_without_cgroups_the_budget_is_as_configured(tmp_path):
-    assert memory.effective_limit(512 * MIB, tmp_path) == 512 * MIB

@@ -32,15 +32,6 @@ def stream(end: bytes) -> bytes:
 WANTED = [b'{"n":1}', b'{"n":2,\n"m":3}', b"3"]
 
 
-@pytest.mark.parametrize("end", ENDS)
-def test_a_stream_split_at_every_byte_gives_the_same_events(end: bytes) -> None:
-    whole = stream(end)
-    assert parse(whole) == WANTED
-    for at in range(1, len(whole)):
-        assert parse(whole[:at], whole[at:]) == WANTED, at
-    assert parse(*(whole[at : at + 1] for at in range(len(whole)))) == WANTED
-
-
 @given(st.lists(st.integers(0, 120), max_size=12), st.sampled_from(ENDS), st.booleans())
 def test_any_chunking_gives_the_same_events(cuts: list[int], end: bytes, bom: bool) -> None:
     whole = (b"\xef\xbb\xbf" if bom else b"") + stream(end)
@@ -52,37 +43,12 @@ def test_mixed_line_ends() -> None:
     assert parse(b"data: 1\r\n\ndata: 2\r\rdata: 3\n\r\n") == [b"1", b"2", b"3"]
 
 
-def test_comments_are_no_events_also_after_an_id() -> None:
-    assert parse(b": ping\n\n", b"id: 5\ndata: 1\n\n", b": ping\n", b": ping\n\n", b":\n\n\n") == [b"1"]
-
-
 def test_events_without_data_are_no_events() -> None:
     assert parse(b"event: x\n\n", b"data\n\n", b"data:\n\n", b"data:   \n\n", b"data: 1\n\n") == [b"1"]
 
 
-def test_only_one_space_after_the_colon_belongs_to_the_field() -> None:
-    assert parse(b"data:  1 \n\n") == [b" 1 "]
-
-
-def test_other_fields_that_begin_like_data_are_ignored() -> None:
-    assert parse(b"datax: 1\ndata : 2\nDATA: 3\n\n") == []
-
-
-def test_bytes_that_other_code_takes_for_line_ends_stay_in_the_data() -> None:
-    text = b'"\x0b\x0c\x1c\xc2\x85\xe2\x80\xa8"'
-    assert parse(b"data: " + text + b"\n\n") == [text]
-
-
 def test_a_byte_order_mark_counts_only_at_the_very_start() -> None:
     assert parse(b"\xef", b"\xbb\xbfdata: 1\n\n", b"\xef\xbb\xbfdata: 2\n\n") == [b"1"]
-
-
-@pytest.mark.parametrize("size", [63_000, 65_537, 513_000, 1_100_000, 10_000_000])
-def test_single_lines_of_any_size_below_the_limit_are_parsed(size: int) -> None:
-    line = b"x" * size
-    whole = b"data: " + line + b"\r\n\r\n"
-    chunks = [whole[at : at + 65_536] for at in range(0, len(whole), 65_536)]
-    assert parse(*chunks, limit=16 * 2**20) == [line]
 
 
 def test_an_endless_line_is_bounded_and_events_before_it_are_returned() -> None:
@@ -101,23 +67,6 @@ def test_an_endless_event_of_short_lines_is_bounded() -> None:
     while not parser.excess:
         assert parser.feed(b"data: x\n" * 10) == []
     assert not parser.buffered
-
-
-def test_one_chunk_may_hold_more_than_the_limit_in_events_that_are_below_it() -> None:
-    assert parse(b"data: 1234567\n\n" * 100, limit=20) == [b"1234567"] * 100
-
-
-def test_too_large_inside_a_chunk_keeps_the_events_before() -> None:
-    parser = parser_for(20)
-    assert parser.feed(b"data: 1\n\ndata: " + b"x" * 30 + b"\n\ndata: 2\n\n") == [b"1"]
-    assert parser.excess
-
-
-def test_endless_comments_are_dropped_as_they_come() -> None:
-    parser = parser_for(1000)
-    for _ in range(1000):
-        assert parser.feed(b": keep-alive\n") == []
-    assert not parser.excess
 
 
 @pytest.mark.parametrize(

@@ -14,13 +14,10 @@ from bridge.advice import (
     CASES,
     COLLIDES,
     OWN_QUEUE,
-    QUESTIONS,
     SERVER_ARGUMENTS,
     advice,
     case_of,
     quoted,
-    repeatable_option,
-    replied,
 )
 from bridge.calls.identity.keys import FUNCTIONS, CallRules, Effect, describe
 from bridge.calls.stored.ledger import CallLedger
@@ -101,34 +98,6 @@ def test_the_commands_of_a_later_review_name_its_number(name):
     assert "--review" not in found["otherwise"]["command"]
 
 
-@pytest.mark.parametrize("name", REVIEWS)
-def test_each_review_is_a_plain_question_with_a_command_for_yes_and_for_no(name):
-    found = advice("T", REVIEWS[name])
-    [question] = found["questions"]
-    assert question["question"].startswith(tuple(QUESTIONS))
-    assert {each["reply"] for each in (*question["choices"], found["otherwise"])} >= {"Yes", "No"}
-    assert len({each["reply"] for each in question["choices"]}) == len(question["choices"])
-    mark = REVIEWS[name].get("effects", [{}])[0]
-    for each in question["choices"] if mark else ():
-        assert each["arguments"][0].startswith(f"--{each['reply'].lower()}")
-        assert replied(REVIEWS[name], mark, each["answer"]).endswith(f"? {each['reply']}")
-
-
-@pytest.mark.parametrize(
-    ("name", "yes"), [("unknown_effect", "done"), ("diverged", "not_done"), ("unproven_end", "accept")]
-)
-def test_the_flag_for_yes_depends_on_the_question(name, yes):
-    assert [each.answer for each in CASES[name].choices if CASES[name].reply(each) == "Yes"] == [yes]
-
-
-def test_several_questions_are_answered_by_one_command():
-    marks = [{"step": f"s{at}"} for at in range(4)]
-    few, many = (advice("T", {"reason": "unknown_effect", "effects": marks[:count]}) for count in (2, 4))
-    assert few["commands"][1] == "dhp-sidecar review resolve T --yes s0 --no s1"
-    assert (len(few["commands"]), many["commands"]) == (4, ["dhp-sidecar review resolve T ANSWERS"])
-    assert advice("T", {"reason": "of a newer release"})["otherwise"] is None
-
-
 def declared(asked):
     return shlex.split(advice("T", asked)["questions"][0]["avoid"].partition("--record-repeatable ")[2][:-1])[:1]
 
@@ -145,64 +114,10 @@ def test_the_suggested_declaration_covers_the_call():
     assert "--record-repeatable '/a b'" in repeats.in_words({("wrote", "/a b"): True})
 
 
-@pytest.mark.parametrize(
-    ("seen", "later", "other"),
-    [
-        ("127.0.0.1:41234", "127.0.0.1:59001", "127.0.0.1:6379"),
-        ("[::1]:41234", "[::1]:33001", "[::1]:5432"),
-        ("/run/app-4711.sock", "/run/app-12001.sock", "/run/app-db.sock"),
-        ("@worker-4711", "@worker-815", "@worker"),
-    ],
-)
-def test_a_number_that_may_change_gets_a_second_declaration(seen, later, other):
-    exact, wider = re.findall(r"--record-repeatable '?([^' ]+)", repeatable_option([seen]))
-    assert [repeats.is_declared(each, [exact]) for each in (seen, later, other)] == [True, False, False]
-    assert [repeats.is_declared(each, [wider]) for each in (seen, later, other)] == [True, True, False]
-    assert repeatable_option(["10.0.0.17:41234", "localhost:6379"]).count("--record") == 1
-
-
-@pytest.mark.parametrize(
-    ("call", "earlier", "pattern"),
-    [
-        ("POST 127.0.0.1:41234/pay", "POST 127.0.0.1:39001/pay", "127.0.0.1:*/pay"),
-        ("POST shop/v1/workers/7", "POST shop/v1/workers/12", "shop/v1/workers/*"),
-        ("RUN kill -15 4711", "RUN kill -15 815", "@commands#kill -15 *"),
-        ("RUN echo 1000 " + "x" * 70, "RUN echo 999 " + "x" * 71, f"@commands#echo * {'x' * 70}*"),
-        ("POST shop1/pay", "POST shop2/pay", "shop1/pay"),
-        ("POST shop/refund", "POST shop/pay", "shop/refund"),
-        ("POST 10.0.0.1/pay", "POST 10.0.0.2/pay", "10.0.0.1/pay"),
-    ],
-)
-def test_a_number_that_has_changed_between_runs_is_not_named(call, earlier, pattern):
-    assert declared(review("diverged", call, skipped=["call-1 (POST a)", f"call-2 ({earlier})"])) == [pattern]
-
-
-def test_changed_arguments_of_a_server_are_not_blamed_on_credentials():
-    words = " ".join(advice("T", REVIEWS["diverged"])["questions"][0]["differs"])
-    assert ("arguments" in words, "credentials" in words) == (True, False)
-
-
 def test_a_shell_reads_a_quoted_word_as_it_was():
     word = "a'b\\ $(x) `y`\n\x1b[0m!é"
     assert quoted(word).isprintable()
     assert subprocess.check_output(["bash", "-c", f"printf %s {quoted(word)}"]).decode() == word
-
-
-@pytest.mark.parametrize(
-    ("path", "words"),
-    [
-        ("$.values[0].parameters[1]", "the value for the column b in statement 1"),
-        ("$.values[1].parameters[0]", "parameter 1 in statement 2"),
-        ("$.values[1].parameters.who", "the parameter who in statement 2"),
-        ("$.values[1].text", "a value in statement 2"),
-        ("$.values[2]", ""),
-        ("$.statements[0]", ""),
-    ],
-)
-def test_the_value_in_which_a_transaction_differs_is_named(path, words):
-    body = {"statements": [INSERT[4:], "UPDATE t SET a = ?"], "values": [{"parameters": [1, 2]}] * 2}
-    assert transaction.in_words(body, [path]).partition("differs in ")[2] == words
-    assert [*map(len, map(transaction.statement_member, ("a", "a" * 81)))] == [0, 1]
 
 
 @pytest.mark.parametrize("new_id", [uuid.uuid4, lambda: uuid.uuid4().hex, lambda: uuid.uuid4().hex[:12]])

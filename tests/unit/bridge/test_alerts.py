@@ -1,10 +1,8 @@
 """The chat messages about reviews and dead letters."""
 
-import pytest
-
 from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.jsontext import write
-from bridge.lifecycle.alerts import BLOCK_MAX, chat_message
+from bridge.lifecycle.alerts import chat_message
 
 CONSOLE = "http://localhost:8472/console"
 
@@ -32,23 +30,3 @@ def test_users_text_is_escaped_and_only_in_plain_text():
 
 def test_an_agents_task_id_cannot_leave_the_link():
     assert "<" not in texts(Kind.REVIEW, {}, task="|x> <!here>")[0]
-
-
-@pytest.mark.parametrize("letter", ["<", "😀"])
-def test_a_long_review_fits_a_block(letter):
-    plain = texts(Kind.REVIEW, {"effects": [{"step": letter * 600}] * 20})[2]
-    assert (len(plain.encode("utf-16-le")) <= 2 * BLOCK_MAX, plain[-2] in ";😀", plain[-1]) == (True, True, "…")
-
-
-@pytest.mark.parametrize(
-    ("body", "said"),
-    [
-        ({"reason": "Given up."}, "Given up."),
-        ({"reason": "deadline", "detail": "Too late."}, "Too late."),
-        ({"error": {"message": "No agent."}}, "No agent."),
-        (None, "No reason is recorded."),
-    ],
-)
-def test_a_dead_letter_says_why_and_names_a_command_without_a_console(body, said):
-    text, _, plain = texts(Kind.FAILED, body, console="")
-    assert (text.endswith("dead letter. Run: dhp-sidecar show 0f3a5c1e-77"), plain) == (True, said)

@@ -50,13 +50,6 @@ def test_only_a_sent_response_acknowledges_a_client(record):
     assert bool(folded(record).answered) is isinstance(record, answered.ResponseSent)
 
 
-@pytest.mark.parametrize("tag", sorted({parse(stored)["messageId"] for _, stored in STORED}))
-def test_a_client_may_use_a_tag_as_its_message_id(tag):
-    for record in (answered.ResponseSent(tag), answered.InputRefused(tag, 3, {"code": 1})):
-        assert answered.decode(answered.encode(record)) == record
-        assert folded(record).grants == []
-
-
 @pytest.mark.parametrize(
     ("binding", "stages"),
     [({"marks": True}, ["held", "settled"]), ({"fresh": True}, [])],

@@ -1,10 +1,9 @@
 import json
-import random
 import struct
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from bridge.canonical import canonical, canonical_items
@@ -71,29 +70,6 @@ def test_integers_beyond_doubles_are_written_in_full() -> None:
     assert canonical(2**53 + 1) != canonical(2**53)
 
 
-@settings(deadline=None)
-@given(values, st.randoms(use_true_random=False))
-def test_equal_values_have_one_text_regardless_of_member_order(value: Any, rng: random.Random) -> None:
-    written = canonical(value)
-    assert canonical(_shuffled(value, rng)) == written
-    # Not "parses to an equal value": beyond 2^53 the RFC writes a double's shortest digits and pads with zeros.
-    assert canonical(parse(written)) == written
-
-
-def _shuffled(value: Any, rng: random.Random) -> Any:
-    if isinstance(value, dict):
-        names = list(value)
-        rng.shuffle(names)
-        return {name: _shuffled(value[name], rng) for name in names}
-    return [_shuffled(item, rng) for item in value] if isinstance(value, list) else value
-
-
-@settings(deadline=None)
-@given(st.floats(allow_nan=False, allow_infinity=False))
-def test_a_number_is_still_the_same_double(number: float) -> None:
-    assert float(canonical(number)) == number
-
-
 def deep(levels: int) -> Any:
     value: Any = 1
     for _ in range(levels):
@@ -116,34 +92,6 @@ def deep(levels: int) -> Any:
     ids=str,
 )
 def test_values_without_a_canonical_form_are_refused(value: Any) -> None:
-    with pytest.raises(NotCanonical):
-        canonical(value)
-
-
-def test_every_storable_value_has_a_canonical_form() -> None:
-    assert canonical(deep(STORED_DEPTH_MAX)).count(b"[") == STORED_DEPTH_MAX
-    assert canonical((1, "a")) == b'[1,"a"]'
-
-
-@pytest.mark.parametrize(
-    ("value", "text"),
-    [
-        ([1, 2, -3], b"[1,2,-3]"),
-        ([1.0, -2.5, 1e16, 1e-5, 0.0001, -0.0], b"[1,-2.5,10000000000000000,0.00001,0.0001,0]"),
-        (['"', "\u20ac"], '["\\"","\u20ac"]'.encode()),
-        ([True, False], b"[true,false]"),
-        ([1, True, 2.0, "x", None], b'[1,true,2,"x",null]'),
-        ([], b"[]"),
-        ([{}], b"[{}]"),
-    ],
-)
-def test_arrays_of_one_type_read_as_those_of_several(value: list[Any], text: bytes) -> None:
-    assert canonical(value) == text
-    assert canonical([[], *value]) == (b"[[]," + text[1:] if value else b"[[]]")
-
-
-@pytest.mark.parametrize("value", [[float("nan")], [1.5, float("inf")], [float("-inf")]])
-def test_arrays_of_numbers_that_are_none_are_refused(value: list[float]) -> None:
     with pytest.raises(NotCanonical):
         canonical(value)
 

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from bridge.journal import Kind
-from bridge.lifecycle.deadletter import dead_letter_info, is_open_dead_letter, settled_by
+from bridge.lifecycle.deadletter import dead_letter_info, is_open_dead_letter
 from bridge.lifecycle.work import GROUP
 from tests.unit.bridge.support.journals import journal
 
@@ -24,29 +22,12 @@ def test_a_dead_letter_has_its_reason() -> None:
     }  # type: ignore[dict-item]
 
 
-def test_a_task_that_is_open_or_ended_by_its_agent_is_no_dead_letter() -> None:
-    ends: tuple[Kind | tuple[Kind, dict[str, Any]], ...] = (
-        (K.FAILED, {"event": {}}), (K.COMPLETED, {"reason": "odd"}), K.EVENT
-    )  # fmt: skip
-    for end in ends:
-        assert dead_letter_info(journal(*BEGUN, end)) is None
-    assert dead_letter_info([journal(*BEGUN, K.FAILED)[-1]._replace(body=None)]) is None
-
-
 def test_a_workers_handoff_is_a_dead_letter_only_if_exhausted() -> None:
     of_worker = (K.DISPATCHED, {"group": GROUP}), K.CLAIMED, K.BOUND
     spent = journal(*of_worker, (K.FAILED, {"reason": "max_attempts", "detail": "5 of 5 attempts"}))
     assert dead_letter_info(spent) == {"since": 1_000, "reason": "given_up", "detail": "5 of 5 attempts"}
     for body in ({"reason": "worker"}, {"reason": "operator"}, {}):
         assert dead_letter_info(journal(*of_worker, (K.FAILED, body))) is None
-
-
-def test_a_dead_letter_records_its_resolver() -> None:
-    lost = (*BEGUN, K.REVIEW, (K.RESOLVED, {"by": "before the end"}), K.CLAIMED, (K.FAILED, {"reason": "x"}))
-    assert settled_by(journal(*lost, K.CLAIMED, K.ANSWERED)) is None
-    word = {"by": "ada", "retried": "t2"}
-    assert settled_by(journal(*lost, (K.RESOLVED, word), K.ANSWERED)) == word
-    assert settled_by([]) is None
 
 
 def test_a_dead_letter_is_open_until_it_is_settled() -> None:

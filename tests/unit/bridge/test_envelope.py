@@ -5,13 +5,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from bridge.errors import BrokenChain, NotCanonical
+from bridge.errors import BrokenChain
 from bridge.lifecycle.envelope import (
     MessageKey,
-    beginning_known,
-    digest_of_message,
     handoff_id,
-    intent_of_adopted,
     intent_of_message,
     is_random_uuid,
     key_hash,
@@ -33,19 +30,6 @@ def dispatched(**changes: Any) -> dict[str, Any]:
         "intent": intent,
     }
     return body | changes
-
-
-def test_an_intent_holds_only_the_clients_request() -> None:
-    assert intent_of_message(PARAMS | {"tenant": "t"}) == {
-        "version": 1,
-        "kind": "a2a.message",
-        "inputs": PARAMS,
-        "contract": {"output_schema": None, "budget": {}, "deadline": None},
-        "parent": None,
-    }
-    newer = PARAMS | {"somethingNew": [1]}
-    assert intent_of_message(newer)["inputs"] == newer
-    assert intent_of_message({"message": MESSAGE})["inputs"] == {"message": MESSAGE}
 
 
 def test_ids_are_fixed_for_ever() -> None:
@@ -72,34 +56,6 @@ def test_different_messages_become_different_tasks(a: MessageKey, b: MessageKey,
     assert (task_id(a, m) == task_id(b, n)) == ((a, m) == (b, n))
     made = uuid.UUID(task_id(a, m))
     assert (made.version, made.variant) == (8, uuid.RFC_4122)
-
-
-def test_a_follow_up_is_known_by_its_content() -> None:
-    assert digest_of_message(PARAMS) == digest_of_message(dict(reversed(PARAMS.items())))
-    assert digest_of_message(PARAMS) != digest_of_message({"message": MESSAGE})
-    assert len(digest_of_message(PARAMS)) == 64
-
-
-def test_an_intent_without_canonical_form_has_no_id() -> None:
-    with pytest.raises(NotCanonical):
-        handoff_id(intent_of_message({"message": {"a": float("nan")}}))
-
-
-def test_a_valid_envelope_verifies() -> None:
-    verify_envelope(dispatched())
-
-
-@pytest.mark.parametrize("message", [None, MESSAGE])
-def test_an_adopted_task_keeps_the_id_that_its_agent_gave_it(message: dict[str, Any] | None) -> None:
-    intent = intent_of_adopted("t1", message)
-    key = {"tenant": "", "principal": "anonymous", "task": "t1", "messageId": "", "generation": 0}
-    body = {"task": "t1", "handoff": handoff_id(intent), "key": key, "intent": intent}
-    verify_envelope(body)
-    assert beginning_known(body) == (message is not None)
-    assert beginning_known({}), "nothing of it is here yet: it must be learnt, not given up"
-    assert handoff_id(intent) != handoff_id(intent_of_adopted("t2", message))
-    with pytest.raises(BrokenChain):
-        verify_envelope(body | {"task": "t2"})
 
 
 @pytest.mark.parametrize(

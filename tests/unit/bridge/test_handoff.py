@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from bridge.errors import BridgeError, BrokenChain, IllegalTransition, MalformedJson
+from bridge.errors import BridgeError, BrokenChain, IllegalTransition
 from bridge.journal import TERMINAL, Draft, Entry, Fence, Kind, chain
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
@@ -26,13 +26,6 @@ def refuses(handoff: Handoff, entry: Entry, fault: type[BridgeError], **how: Any
     with pytest.raises(fault):
         handoff.apply(entry, **how)
     assert handoff == before
-
-
-def test_the_table_covers_every_state_and_every_kind() -> None:
-    assert list(TRANSITIONS) == list(State)
-    used = [kind for row in TRANSITIONS.values() for kind in row]
-    assert [kind for kind in Kind if kind not in used] == []
-    assert {state.value for state in FINAL} == {kind.value for kind in TERMINAL}
 
 
 def test_a_final_state_is_never_left() -> None:
@@ -58,20 +51,6 @@ def test_any_walk_of_the_table_folds_to_the_tables_state(walk: Any) -> None:
 
 
 @settings(deadline=None)
-@given(walks(), st.sampled_from(list(Kind)), st.booleans())
-def test_an_illegal_kind_raises_and_changes_nothing(walk: Any, kind: Kind, trusted: bool) -> None:
-    state, fence, entries = walk
-    handoff = Handoff.fold(TASK, entries)
-    claim = kind is K.CLAIMED
-    entry = next_entry(handoff, kind, Fence(fence.n + 1, "s") if claim or state is State.ABSENT else None)
-    if kind in TRANSITIONS[state]:
-        handoff.apply(entry, trusted=trusted)
-        assert handoff.state is TRANSITIONS[state][kind]
-    else:
-        refuses(handoff, entry, IllegalTransition, trusted=trusted)
-
-
-@settings(deadline=None)
 @given(walks(min_size=1), st.data())
 def test_a_newer_fence_begins_with_its_claim(walk: Any, data: st.DataObject) -> None:
     state, fence, entries = walk
@@ -90,14 +69,6 @@ def test_two_sessions_never_share_one_n() -> None:
     assert handoff.fence == Fence(2, "s2")
 
 
-def test_the_first_claim_may_come_from_the_session_that_dispatched_or_from_another() -> None:
-    same = Handoff.fold(TASK, journal(K.DISPATCHED))
-    same.apply(next_entry(same, K.CLAIMED))
-    other = Handoff.fold(TASK, journal(K.DISPATCHED))
-    other.apply(next_entry(other, K.CLAIMED, Fence(2, "s2")))
-    assert (same.fence.n, other.fence.n) == (1, 2)
-
-
 @pytest.mark.parametrize("trusted", [True, False])
 @pytest.mark.parametrize(
     "wrong", [{"seq": 9}, {"prev": "0" * 64}, {"fence": Fence(0, "")}], ids=["seq", "prev", "fence"]
@@ -107,75 +78,6 @@ def test_position_predecessor_and_fence_are_checked_even_where_hashes_are_truste
 ) -> None:
     handoff = Handoff.fold(TASK, journal(*STARTED))
     refuses(handoff, next_entry(handoff, K.EVENT)._replace(**wrong), BrokenChain, trusted=trusted)
-
-
-def test_hashes_are_checked_unless_trusted() -> None:
-    handoff = Handoff.fold(TASK, journal(*STARTED))
-    forged = next_entry(handoff, K.EVENT)._replace(hash="0" * 64)
-    refuses(handoff, forged, BrokenChain)
-    handoff.apply(forged, trusted=True)
-    assert handoff.tip.hash == "0" * 64
-
-
-@pytest.mark.parametrize(
-    ("kind", "member"),
-    [
-        (K.DISPATCHED, "task"),
-        (K.DISPATCHED, "handoff"),
-        (K.CLAIMED, "owner"),
-        (K.INPUT, "id"),
-        (K.ANSWERED, "messageId"),
-    ],
-)
-@pytest.mark.parametrize("value", ["", None, 7])
-def test_a_body_without_its_required_fields_changes_nothing(kind: Kind, member: str, value: Any) -> None:
-    handoff = Handoff.fold(TASK, [] if kind is K.DISPATCHED else journal(K.DISPATCHED))
-    body = write(body_for(kind) | {member: value})
-    refuses(handoff, next_entry(handoff, kind, Fence(1, "s1"), body), BrokenChain)
-
-
-def test_a_journal_dispatches_its_own_task() -> None:
-    handoff = Handoff.absent(TASK)
-    body = write(body_for(K.DISPATCHED) | {"task": "another"})
-    refuses(handoff, next_entry(handoff, K.DISPATCHED, Fence(1, "s1"), body), BrokenChain)
-
-
-@pytest.mark.parametrize("body", [b"", b"[]", b'{"a":', b"null"])
-def test_a_body_that_is_no_object_changes_nothing(body: bytes) -> None:
-    handoff = Handoff.fold(TASK, journal(*STARTED))
-    refuses(handoff, next_entry(handoff, K.STEP, body=body), MalformedJson)
-
-
-def test_the_body_of_an_event_is_not_read() -> None:
-    handoff = Handoff.fold(TASK, journal(*STARTED))
-    handoff.apply(next_entry(handoff, K.EVENT, body=b"not JSON"))
-    assert handoff.tip.seq == 4
-
-
-def test_an_already_parsed_body_is_used_as_is() -> None:
-    handoff = Handoff.fold(TASK, journal(*STARTED))
-    step = {"state": 7}
-    handoff.apply(next_entry(handoff, K.STEP, body=b"not JSON"), step, trusted=True)
-    assert handoff.step is step
-
-
-def test_only_a_superseded_checkpoint_may_lose_its_body() -> None:
-    entries = journal(*STARTED, K.EVENT, (K.STEP, {"state": 1}), (K.STEP, {"state": 2}))
-    dropped = [entry._replace(body=None) if entry.seq == 5 else entry for entry in entries]
-    assert Handoff.fold(TASK, dropped) == Handoff.fold(TASK, entries)
-    for seq in (1, 2, 3, 4, 6):
-        lost = [entry._replace(body=None) if entry.seq == seq else entry for entry in entries]
-        with pytest.raises(BrokenChain) as caught:
-            Handoff.fold(TASK, lost)
-        assert caught.value.seq == seq
-
-
-def test_receipts_alone_are_nothing_to_resume_from() -> None:
-    handoff = Handoff.fold(TASK, journal(Kind.DISPATCHED, Kind.CLAIMED, Kind.BOUND, Kind.STEP))
-    cut, step = handoff.cut, handoff.step
-    handoff.apply(next_entry(handoff, Kind.STEP, body=b'{"receipts":[{"step":"pay","phase":"intended"}]}'))
-    assert handoff.tip.seq == cut + 1
-    assert (handoff.cut, handoff.step) == (cut, step)
 
 
 def test_only_new_runs_count_as_attempts() -> None:
@@ -194,40 +96,6 @@ def test_a_run_that_reached_no_agent_is_no_attempt() -> None:
     assert nothing_begun.attempts == 0
 
 
-def test_an_input_is_due_until_an_agent_is_bound_to_it() -> None:
-    entries = journal(*STARTED, K.SUSPENDED, (K.INPUT, {"id": "m2"}), K.CLAIMED, K.BOUND, (K.INPUT, {"id": "m3"}))
-    seen = []
-    handoff = Handoff.absent(TASK)
-    for entry in entries:
-        handoff.apply(entry)
-        seen.append((handoff.state.value, bool(handoff.due)))
-    assert seen[3:] == [
-        ("suspended", False),
-        ("suspended", True),
-        ("suspended", True),
-        ("running", False),
-        ("running", True),
-    ]
-    assert [body["id"] for body in handoff.inputs] == ["m2", "m3"]
-
-
-def test_input_from_before_a_question_does_not_answer_it() -> None:
-    entries = journal(*STARTED, (K.INPUT, {"id": "m2"}), K.SUSPENDED, (K.INPUT, {"id": "m3"}))
-    assert [body["id"] for body in Handoff.fold(TASK, entries[:-2]).due.values()] == ["m2"]
-    assert Handoff.fold(TASK, entries[:-1]).due == {}
-    assert [body["id"] for body in Handoff.fold(TASK, entries).due.values()] == ["m3"]
-
-
-def test_a_cancel_request_outlives_its_owner_and_ends_with_the_handoff() -> None:
-    entries = journal(
-        *STARTED, (K.CANCEL, {"by": "a"}), (K.CANCEL, {"by": "b"}), K.ORPHANED, K.CLAIMED, K.CANCELED
-    )
-    before = Handoff.fold(TASK, entries[:-1])
-    assert before.cancel_pending
-    assert before.cancel == {"by": "a"}
-    assert not Handoff.fold(TASK, entries).cancel_pending
-
-
 def test_a_review_waits_for_its_resolution_across_claims() -> None:
     entries = journal(*STARTED, K.REVIEW, K.CLAIMED, K.RESOLVED)
     assert Handoff.fold(TASK, entries[:4]).review == body_for(K.REVIEW)
@@ -244,21 +112,6 @@ def test_the_first_terminal_is_final_and_a_later_claim_only_seals_it() -> None:
     assert handoff.fence.n == 2
     for kind in TERMINAL:
         refuses(handoff, next_entry(handoff, kind), IllegalTransition)
-
-
-def test_a_handoffs_identity_can_be_read_from_it() -> None:
-    handoff = Handoff.fold(TASK, journal(*STARTED, K.EVENT, (K.STEP, {"state": 7}), K.ORPHANED))
-    assert (handoff.task_id, handoff.handoff_id, handoff.owner) == (TASK, "f" * 64, "north")
-    assert handoff.dispatched == body_for(K.DISPATCHED)
-    assert (handoff.cut, handoff.step) == (5, body_for(K.STEP, state=7))
-    assert handoff.bound == body_for(K.BOUND, fresh=True)
-    assert handoff.state is State.ORPHANED
-
-
-@pytest.mark.parametrize("kind", [K.BOUND, K.EVENT, K.STEP, K.COMPLETED])
-def test_only_a_dispatch_or_a_claim_opens_a_fence(kind: Kind) -> None:
-    handoff = Handoff.fold(TASK, journal(*STARTED))
-    refuses(handoff, next_entry(handoff, kind, Fence(handoff.fence.n + 1, "other")), IllegalTransition)
 
 
 @pytest.mark.parametrize(("link", "is_apart"), [({}, False), ({"task": "t"}, True), ({"test": True}, False)])

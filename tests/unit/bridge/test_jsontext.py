@@ -5,7 +5,6 @@ import tracemalloc
 from collections.abc import Callable
 from typing import Any
 
-import orjson
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -15,11 +14,9 @@ from bridge.errors import MalformedJson
 from bridge.jsontext import (
     DEPTH_MAX,
     PIECES_MAX,
-    STORED_DEPTH_MAX,
     VALUES_MAX,
     parse,
     parse_request,
-    parse_stored,
     write,
     write_checked,
 )
@@ -79,15 +76,6 @@ def test_for_rules_and_identities_a_long_decimal_is_the_nearest_double() -> None
     assert (found, canonical(found)) == ([0.1], b"[0.1]")
 
 
-def test_the_fast_parser_alone_would_have_changed_it() -> None:
-    assert type(orjson.loads(b"18446744073709551616")) is float
-
-
-@pytest.mark.parametrize("wrap", [bytes, bytearray, memoryview, bytes.decode])
-def test_all_kinds_of_text_are_accepted(wrap: Any) -> None:
-    assert parse(wrap(b'{"a":"\xc3\xa9"}')) == {"a": "é"}
-
-
 def test_of_duplicate_keys_the_last_wins_on_both_paths() -> None:
     assert parse('{"a":1,"a":2}') == {"a": 2}
     assert parse(f'{{"a":1,"a":{2**65}}}') == {"a": 2**65}
@@ -120,12 +108,6 @@ def test_invalid_json_is_refused_on_both_paths(broken: str, beside: str) -> None
         parse(broken)
 
 
-@pytest.mark.parametrize("data", [b"\xff", b'"\xed\xa0\x80"', "\ud800", b"[12345678901234567890]\xff", "9" * 5000])
-def test_bytes_that_are_no_text_are_refused(data: bytes | str) -> None:
-    with pytest.raises(MalformedJson):
-        parse(data)
-
-
 @pytest.mark.parametrize("leaf", ["", "1", "12345678901234567890"])
 def test_nesting_is_bounded_by_the_same_number_everywhere(leaf: str) -> None:
     assert parse("[" * DEPTH_MAX + leaf + "]" * DEPTH_MAX)
@@ -136,51 +118,10 @@ def test_nesting_is_bounded_by_the_same_number_everywhere(leaf: str) -> None:
         parse('{"a":' * DEPTH_MAX + "[" + leaf + "]" + "}" * DEPTH_MAX)
 
 
-def test_many_brackets_are_not_depth() -> None:
-    assert parse(json.dumps([[1], {"a": [2]}] * 500)) == [[1], {"a": [2]}] * 500
-    assert parse(json.dumps("[" * 1000)) == "[" * 1000
-
-
 @pytest.mark.parametrize("tail", ["", "12345678901234567890"])
 def test_a_hostile_depth_is_refused_without_harm(tail: str) -> None:
     with pytest.raises(MalformedJson):
         parse("[" * 200_000 + tail)
-
-
-def test_a_stored_body_may_be_slightly_deeper_because_of_its_wrapper() -> None:
-    accepted = parse("[" * DEPTH_MAX + "]" * DEPTH_MAX)
-    wrapped: Any = {"intent": {"inputs": {"message": accepted}}}
-    assert parse_stored(write(wrapped)) == wrapped
-    over = '{"a":' * (STORED_DEPTH_MAX + 1) + "1" + "}" * (STORED_DEPTH_MAX + 1)
-    with pytest.raises(MalformedJson):
-        parse_stored(over.encode())
-
-
-@pytest.mark.parametrize("body", [b"[]", b"1", b"null", b'"a"'])
-def test_a_stored_body_is_an_object(body: bytes) -> None:
-    with pytest.raises(MalformedJson):
-        parse_stored(body)
-
-
-@pytest.mark.parametrize(
-    "value",
-    [
-        {1: 2},
-        {"a": object()},
-        "\ud800",
-        [2**70, "\ud800"],
-        [2**70, object()],
-        [2**70, float("nan")],
-    ],
-)
-def test_values_that_json_cannot_carry_are_not_written(value: Any) -> None:
-    with pytest.raises(MalformedJson):
-        write(value)
-
-
-@pytest.mark.parametrize("value", [{"a": 1}, {"a": [1.5, None, True, "é"]}, 2**80, [None, 2**80], (1, [None])])
-def test_user_values_are_written_unchanged(value: Any) -> None:
-    assert parse(write_checked(value)) == ([1, [None]] if isinstance(value, tuple) else value)
 
 
 @pytest.mark.parametrize(

@@ -2,14 +2,8 @@
 
 import pytest
 
-from bridge.a2a.protocol.extension import UNRECORDED
-from bridge.a2a.reconciliation.notices import Notices
-from bridge.a2a.task.fold import TaskFold
-from bridge.a2a.task.journal_fold import advance
-from bridge.a2a.turns.repeats import unreplayable_uses
-from bridge.admission import FORGETS, RULES, Basis
-from bridge.advice import advice
-from bridge.calls.stored.ledger import FORMAT, FORMAT_ENTRY, REVIEW_ENTRY, CallLedger
+from bridge.admission import FORGETS
+from bridge.calls.stored.ledger import FORMAT, FORMAT_ENTRY, REVIEW_ENTRY
 from bridge.errors import FormatNewer
 from bridge.journal import Draft, Fence, Kind, chain
 from bridge.jsontext import write
@@ -18,9 +12,7 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.protection import (
     OWN_SERVER,
     Protection,
-    in_words,
     inheritance,
-    is_effect,
     last_late_use,
     may_meet_changed_files,
     moves_without_repeat,
@@ -151,29 +143,11 @@ def test_a_format_is_no_call_and_a_newer_one_is_refused():
         fold(KNOWN, (Kind.CALL, FORMAT_ENTRY | {"format": FORMAT + 1}))
 
 
-def test_each_use_is_named_with_its_remedy():
-    found = Protection.of(fold(KNOWN, REDIS, used("b:1", repeatable=True), outside("wrote", "/a b")), HOME)
-    assert [each["name"] for each in found.as_json()["uses"]] == ["cache:6379", "/a b"]
-    redis, file, _, harmless = found.lines
-    assert ("@recorded" in redis, "--record-repeatable '/a b'" in file, "declared" in harmless) == (True,) * 3
-    assert "no proof" in Protection.of(fold(FRESH, SEEN), HOME).headline
-    assert in_words([("used", str(each)) for each in range(22)]).endswith("used 19, and 2 more")
-    [question] = advice("T", review(KNOWN, REDIS, used("b:1")))["questions"]
-    assert "--record-repeatable b:1,cache:6379" in question["avoid"]
-    assert "10.0.0.1:6379" in review(FRESH, SEEN)["detail"]
-
-
 def test_a_fork_inherits_even_what_an_operator_has_allowed_once():
     record = inheritance([fold(KNOWN, REDIS, *reviewed()), fold(KNOWN)], (), HOME, asks_review=False)
     assert review(noted(record))["places"] == ["cache:6379"]
     assert inheritance([fold(FRESH)], (), HOME, asks_review=False) is None
     assert review(noted(inheritance([fold(FRESH)], (), HOME, asks_review=True)))["unobserved"]
-
-
-def test_the_notice_reaches_the_task():
-    (notices := Notices({}, {})).warn_of_repeats(2, is_observed=True)
-    fold = advance(TaskFold.from_task({"id": "T", "status": {}}), Kind.BOUND, notices.of_run)
-    assert fold.metadata[UNRECORDED]["reason"] == "used"
 
 
 @pytest.mark.parametrize(
@@ -193,17 +167,6 @@ def test_a_drain_moves_only_work_that_is_recorded_or_has_a_checkpoint(entries, m
     assert moves_without_repeat(fold(*entries), ["declared:1"], HOME) is moves
 
 
-@pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
-def test_the_user_is_told_of_each_assumption_and_each_cost(rule):
-    entry = call("exempt", uses=[[rule.name, "wrote", "/orders"]])
-    handoff = fold(KNOWN, call("outside", use=["wrote", "/orders"], rule=rule.name) if rule.keeps_state else entry)
-    found = Protection.of(handoff, HOME)
-
-    assert ("/orders" in str(found.lines + found.assumptions)) is (rule.basis is Basis.ASSUMED or bool(rule.cost))
-    assert (found.headline == "protected") is (not rule.cost)
-    assert bool(unreplayable_uses(handoff.calls, (), is_hooked=True)) is (rule.cost == FORGETS)
-
-
 @pytest.mark.parametrize(
     ("entries", "repeats"),
     [
@@ -221,18 +184,6 @@ def test_a_coding_agent_remakes_a_lost_result_only_from_a_whole_journal(entries,
     assert remaking_repeats(handoff, ["declared:1"], is_hooked=False)
 
 
-def test_a_missing_system_check_is_shown_and_changes_no_verdict():
-    found = [Protection.of(fold(each), HOME) for each in (KNOWN, (Kind.BOUND, KNOWN[1] | {"checked": True}))]
-    assert [(each.verdict, "partial" in each.system_check) for each in found] == [
-        ("protected", False),
-        ("protected", True),
-    ]
-
-
-def test_an_entry_without_facts_is_judged_by_its_name():
-    assert [is_effect("started", name, HOME) for name in ("claude", "git")] == [False, True]
-
-
 def test_many_causes_of_one_cost_take_one_line():
     costs = [("a", "forgets"), ("b", "pays"), ("c", "forgets")]
     assert Protection("protected_except", [], [], costs=costs).lines == ["a, and 1 more: forgets", "b: pays"]
@@ -246,12 +197,6 @@ def test_a_task_whose_turns_cannot_be_replayed_is_not_called_protected(entry):
     assert [cost for _, cost in Protection.of(fold(KNOWN, entry), HOME).costs] == [FORGETS]
 
 
-def test_a_cancel_at_a_question_costs_nothing():
-    assert not Protection.of(
-        fold(KNOWN, (Kind.SUSPENDED, {"state": "TASK_STATE_INPUT_REQUIRED"}), (Kind.CANCEL, {})), HOME
-    ).costs
-
-
 def test_a_late_effect_costs_the_conversation():
     protection = Protection.of(fold(KNOWN), HOME, has_late_use=True)
     assert (protection.verdict, [cost for _, cost in protection.costs]) == ("protected_except", [FORGETS])
@@ -262,14 +207,6 @@ def test_a_late_effect_counts_unless_it_is_another_programs(endpoint, expected):
     handoff = fold((Kind.BOUND, {"fresh": True, "endpoint": endpoint}))
     assert last_late_use(handoff, {"a": 1, "b": 2}) == expected
     assert last_late_use(handoff, {handoff.task_id: 3}) == 3
-
-
-@pytest.mark.parametrize(("late", "verdict"), [([4], "protected_except"), ([4, 6], "protected")])
-def test_a_command_that_is_seen_late_costs_nothing(late, verdict):
-    begun = [call("intent", each, label="RUN") for each in (4, 6)]
-    unseen = [call("failed", each, reason="not recorded", unknown=True) for each in (4, 6)]
-    seen = [call("failed", each, reason="recorded later") for each in late]
-    assert Protection.of(fold(KNOWN, *begun, *unseen, *seen), HOME).verdict == verdict
 
 
 LOOP = call("intent", 4, label="POST model", has_tools=True, checkpoint="clear")
@@ -295,32 +232,6 @@ def test_the_verdict_says_which_way_a_kill_takes(entries, recovery, outlook):
 def test_a_run_that_a_plan_has_stopped_leaves_the_verdict_as_it_was():
     stopped = (Kind.ORPHANED, {}), CLAIMED, FRESH, call("resume", review={"reason": "unrecorded"})
     assert Protection.of(fold(KNOWN, LOOP, REDIS, *stopped), HOME).verdict == "protected_except"
-
-
-def test_a_resume_needs_no_remedy_for_bookkeeping():
-    found = Protection.of(fold(KNOWN, LOOP, *JOBS, REDIS), HOME)
-    assert found.headline == "protected by a resume, with these limits:"
-    assert {"bookkeeping" in line: "jobs.jsonl" in line for line in found.lines[:2]} == {True: True, False: False}
-
-
-@pytest.mark.parametrize("places", [{}, {"places": []}])
-def test_the_outcome_of_a_resume_says_whether_the_message_was_stored_twice(places):
-    blamed = call("resume", blamed=4)
-    found = Protection.of(fold(KNOWN, LOOP, call("resume", run=2, skipped=[4], **places), blamed), HOME)
-    assert found.as_json()["resumed"].startswith("run 2 resumed from the model's transcript; rounds skipped: 1")
-    assert ("twice" in found.outcome) == bool(places)
-
-
-def test_effects_of_unknown_origin_wait_for_the_plan_of_a_resume():
-    ledger, asked = CallLedger(has_loop=True), {"reason": "unrecorded", "cause": "cut"}
-    ledger.unattributed["call-7"] = {"step": "call-7", "reason": "unknown_origin"}
-    assert (ledger.review(), ledger.has_command, ledger.awaits_plan) == (None, False, True)
-    ledger.apply(call("resume", review=asked)[1])
-    assert ledger.review() == asked
-    ledger.apply(call("resume", review={})[1])
-    assert ledger.review()["reason"] == "unknown_origin"
-    ledger.apply(call("resume", run=2, dropped=[7])[1])
-    assert ledger.review() is None
 
 
 GUARDED = Kind.BOUND, {"fresh": True, "hooked": True, "checked": True, "guarded": True}

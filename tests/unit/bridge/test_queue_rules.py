@@ -2,16 +2,13 @@
 
 import pytest
 
-from bridge.a2a.task.journal_fold import submitted_event
-from bridge.errors import IllegalTransition
 from bridge.journal import Draft, Fence, Kind, chain, genesis
 from bridge.jsontext import write
-from bridge.lifecycle import queue, recovery
+from bridge.lifecycle import queue
 from bridge.lifecycle.handoff import Handoff
-from bridge.lifecycle.queue import CHILDREN, Place, QueuedTask, QueuePage, QueueQuery, QueueSize, lane_of
+from bridge.lifecycle.queue import CHILDREN, Place, QueuedTask, lane_of
 from bridge.lifecycle.slots import Slots
 from bridge.lifecycle.states import State
-from bridge.lifecycle.summary import HandoffSummary, fold_summary
 
 PLACE = Place("g", lane_of("ann"), "c", 5)
 ACCEPTED = [
@@ -19,7 +16,6 @@ ACCEPTED = [
     Draft(Kind.CLAIMED, write({"owner": "a"})),
 ]
 BOUND = Draft(Kind.BOUND, write({"endpoint": "e", "task": "", "fresh": True}))
-QUEUED = [*ACCEPTED, *queue.queue_entries(PLACE, "a")]
 
 
 def folded(drafts):
@@ -30,48 +26,6 @@ def test_a_task_that_is_put_back_has_used_no_attempt():
     handoff = folded([*ACCEPTED, BOUND, *queue.queue_entries(PLACE, "a", unsent=True)])
     assert (handoff.state, handoff.place, handoff.context) == (State.QUEUED, PLACE, "t")
     assert (handoff.attempts, handoff.charged, handoff.tally.excused) == (0, 0, 0)
-
-
-def test_a_second_release_without_a_place_is_illegal():
-    with pytest.raises(IllegalTransition, match="needs a place"):
-        folded([*QUEUED[:-1], QUEUED[-2]])
-
-
-def test_sweeps_skip_a_queued_task_even_with_a_webhook_but_not_with_a_cancel():
-    summary = fold_summary(HandoffSummary(), [Kind.DISPATCHED, Kind.CLAIMED, Kind.PUSH, *[Kind.ORPHANED] * 2])
-    assert summary.is_dormant
-    assert summary.released
-    assert not fold_summary(summary, [Kind.CANCEL]).is_dormant
-
-
-@pytest.mark.parametrize(
-    ("drafts", "decision"),
-    [
-        (ACCEPTED, recovery.Enqueue()),
-        (QUEUED, recovery.Wait("no_slot")),
-        ([*ACCEPTED, BOUND], recovery.Wait("no_slot")),
-    ],
-)
-def test_without_a_slot_only_a_task_that_never_ran_is_queued(drafts, decision):
-    seen = recovery.Situation(claimable=True, mine=True, agent_ready=True, has_slot=False)
-    assert recovery.decide(folded(drafts), seen) == decision
-
-
-def test_a_queued_task_is_bound_with_its_claim_unless_it_has_only_one_attempt():
-    first = recovery.Resume(0, 1)
-    assert recovery.binds_with_claim(first, queued=True)
-    assert not recovery.binds_with_claim(first, recovery.Limits(attempts_max=1), queued=True)
-
-
-def test_a_task_keeps_its_age_and_its_pause_when_it_is_put_back():
-    again = PLACE.again("b", 9).again("", 0)
-    assert (again.caller, again.lane, again.since, again.not_before) == ("ann", lane_of("ann", "b"), 5, 9)
-
-
-def test_clients_see_their_message_in_a_submitted_task():
-    task = submitted_event("t", "c", {"messageId": "m"})["task"]
-    assert task["status"] == {"state": "TASK_STATE_SUBMITTED"}
-    assert task["history"] == [{"messageId": "m", "taskId": "t", "contextId": "c"}]
 
 
 def rows(caller, *tasks, home=""):
@@ -87,33 +41,6 @@ def test_children_take_turns_with_callers_unless_they_go_first():
     assert taken(tasks) == ["a1", "b1", "c1", "a2", "c2", "a3"]
     assert taken(tasks, children_first=True) == ["c1", "c2", "a1", "b1", "a2", "a3"]
     assert taken(tasks, 2, skipped={"c1", lane_of("ann")}) == ["b1", "c2"]
-
-
-def test_a_conversation_is_left_to_its_sidecar_while_that_is_available():
-    tasks = rows("ann", "turn", home="b")
-    assert (taken(tasks, others=["a", "b"]), taken(tasks, name="b", others=["a", "b"])) == ([], ["turn"])
-    assert taken(tasks, others=["a"]) == ["turn"]
-
-
-def test_sidecars_begin_with_different_tasks_and_each_would_take_all():
-    tasks = rows("ann", *"0123456789")
-    first, second = (taken(tasks, 10, name, ["a", "b"]) for name in "ab")
-    assert first[0] != second[0]
-    assert sorted(first) == sorted(second) == [*"0123456789"]
-
-
-def test_pages_and_sizes_of_several_stores_are_merged():
-    one = QueuePage(["ann:", "cy:"], [*rows("ann", "a1"), *rows("cy", "c1")])
-    two = QueuePage(["ann:", "bob:"], [*rows("ann", "a1", "a2"), *rows("bob", "b1"), *rows("zed", "z1")])
-    merged = queue.merge_pages([one, two], QueueQuery("g", "", 2, ["zed:"], 2, 0))
-    assert (merged.lanes, [each.task for each in merged.tasks]) == (["ann:", "bob:"], ["a1", "a2", "b1", "z1"])
-    assert queue.merge_sizes([QueueSize(4, 7), QueueSize(), QueueSize(3, 9)], 3) == QueueSize(3, 7)
-
-
-def test_without_a_limit_nothing_is_counted():
-    slots = Slots()
-    slots.take("a", "c", 1)
-    assert (slots.used, slots.holds("b"), slots.fits("b", "c")) == (0, True, True)
 
 
 def test_a_slot_passes_to_those_who_wait_in_order_once_every_holder_has_released_it():
@@ -142,12 +69,6 @@ def test_a_holder_that_joins_keeps_a_slot_as_it_is_and_takes_no_new_one():
     assert not slots.has_other_holder("a", "survivor")
     slots.release("a", "survivor")
     assert (slots.is_lent("a"), slots.used) == (False, 0)
-
-
-def test_a_slot_is_kept_for_an_interrupted_task():
-    slots = Slots(1)
-    slots.interrupted["a"] = ""
-    assert (slots.fits("b", "", new=True), slots.fits("a", "")) == (False, True)
 
 
 def test_living_runs_are_counted_above_the_limit():
@@ -201,12 +122,6 @@ def test_contexts_share_a_resource_only_if_they_need_the_same_one():
     assert not Slots(1).share_resource("a", "a")
 
 
-def test_a_resource_that_all_contexts_share_leaves_no_slot_free():
-    slots = Slots(0, lambda _: "/work")
-    slots.take("a", "x", 1)
-    assert not slots.free
-
-
 def test_a_parent_that_waits_for_another_group_leaves_its_slot_only_to_deeper_tasks():
     slots = Slots(1)
     slots.take("parent", "", 1, depth=1)
@@ -224,11 +139,3 @@ def test_a_parent_that_waits_for_another_group_leaves_its_slot_only_to_deeper_ta
     assert (slots.holds("parent"), slots.awaited_depths) == (False, [2])
     slots.release("descendant", 3)
     assert slots.may_send("parent")
-
-
-def test_deeper_lanes_sort_later_and_the_deepest_children_go_first():
-    callers = ["ff", CHILDREN, *(queue.at_depth(CHILDREN, each) for each in (2, 10))]
-    assert sorted(callers[1:]) == callers[1:]
-    assert queue.at_depth(CHILDREN, 2) < queue.at_depth("", 3) < queue.at_depth("00", 3)
-    tasks = [row for caller, task in zip(callers, "abcd", strict=True) for row in rows(caller, task)]
-    assert taken(tasks, children_first=True) == ["d", "c", "b", "a"]

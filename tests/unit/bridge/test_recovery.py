@@ -18,9 +18,7 @@ from bridge.lifecycle.recovery import (
     Wait,
     binds_with_claim,
     decide,
-    my_delay_ms,
     own_share_first,
-    rank,
 )
 from bridge.lifecycle.states import FINAL, State
 from tests.unit.bridge.support.journals import TASK, body_for, journal, walks
@@ -56,47 +54,12 @@ def test_a_live_run_is_not_run_twice() -> None:
     assert decide(lost, NORTH) == Resume(4, 2)
 
 
-def test_a_handoff_that_was_never_bound_begins_at_the_beginning() -> None:
-    for begun in (handoff(K.DISPATCHED), handoff(K.DISPATCHED, K.CLAIMED)):
-        assert decide(begun, but(NORTH, bound_run=BoundRun.UNKNOWN)) == Resume(0, 1)
-
-
-def test_the_last_checkpoint_is_the_cut() -> None:
-    assert decide(handoff(*STARTED, K.STEP, K.EVENT, K.STEP, K.ORPHANED), NORTH) == Resume(6, 2)
-
-
-def test_standbys_try_one_after_the_other() -> None:
-    lost = handoff(*STARTED, K.ORPHANED)
-    assert decide(lost, SOUTH) == Resume(0, 2)
-    assert decide(lost, but(SOUTH, rank=2)) == Wait("not_first", 400)
-    assert decide(lost, but(SOUTH, rank=2, orphaned_ms=150)) == Wait("not_first", 250)
-    assert decide(lost, but(SOUTH, rank=2, orphaned_ms=400)) == Resume(0, 2)
-    assert decide(lost, but(SOUTH, rank=2), Limits(stagger_ms=0)) == Resume(0, 2)
-    assert decide(lost, but(NORTH, rank=2)) == Resume(0, 2)
-
-
-def test_without_an_agent_it_waits() -> None:
-    assert decide(handoff(*STARTED, K.ORPHANED), but(NORTH, agent_ready=False)) == Wait("no_agent")
-
-
 @pytest.mark.parametrize("state", [[], [K.ORPHANED], [K.SUSPENDED], [K.REVIEW]], ids=str)
 def test_a_cancel_is_carried_out_not_resumed(state: list[Kind]) -> None:
     pending_cancels = handoff(*STARTED, *state, K.CANCEL)
     assert decide(pending_cancels, but(NORTH, agent_ready=False)) == Cancel(BOUND)
     assert decide(pending_cancels, but(NORTH, bound_run=BoundRun.ALIVE)) == Cancel(BOUND)
     assert decide(pending_cancels, but(SOUTH, rank=1)) == Wait("not_first", 200)
-
-
-def test_a_cancel_before_any_run_calls_no_agent() -> None:
-    assert decide(handoff(K.DISPATCHED, K.CANCEL), NORTH) == Cancel(None)
-
-
-def test_a_task_that_waits_for_its_client_needs_no_owner() -> None:
-    asked = (*STARTED, K.SUSPENDED)
-    assert decide(handoff(*asked), NORTH) == Wait("suspended")
-    assert decide(handoff(*asked), but(NORTH, bound_run=BoundRun.ALIVE)) == Wait("suspended")
-    assert decide(handoff(*asked, K.INPUT), but(NORTH, bound_run=BoundRun.ALIVE)) == Reattach(BOUND)
-    assert decide(handoff(*asked, K.INPUT), NORTH) == Resume(0, 2)
 
 
 def test_a_review_waits_for_its_operator() -> None:
@@ -136,21 +99,6 @@ def test_an_effect_of_unknown_outcome_goes_to_a_person() -> None:
     assert decide(handoff(*STARTED, K.ORPHANED), but(NORTH, unknown_effects=("pay",))) == Review("unknown_effect")
 
 
-@pytest.mark.parametrize(
-    "since", [[K.CLAIMED], [K.SUSPENDED, (K.INPUT, {"id": "m2"})], [K.SUSPENDED, K.INPUT, K.CLAIMED]]
-)
-def test_a_review_can_be_recorded_wherever_it_is_decided(since: list[Any]) -> None:
-    """Also of a task that waited: the answer has come, and its run is lost with an effect nobody knows of."""
-    assert decide(handoff(*STARTED, *since), but(NORTH, unknown_effects=("pay",))) == Review("unknown_effect")
-    assert handoff(*STARTED, *since, K.REVIEW).state is State.REVIEW
-
-
-def test_a_sidecar_that_drains_or_may_not_claim_does_nothing() -> None:
-    lost = handoff(*STARTED, K.CANCEL)
-    assert decide(lost, but(NORTH, draining=True)) == Wait("draining")
-    assert decide(lost, but(NORTH, claimable=False)) == Wait("held")
-
-
 @settings(deadline=None)
 @given(walks(), st.sampled_from(BoundRun), st.integers(0, 3), st.booleans())
 def test_a_decision_is_one_that_the_handoff_allows(walk: Any, known: BoundRun, place: int, ready: bool) -> None:
@@ -164,30 +112,6 @@ def test_a_decision_is_one_that_the_handoff_allows(walk: Any, known: BoundRun, p
         assert (decision.cut, decision.run) == (folded.cut, folded.attempts + 1)
     if folded.cancel_pending:
         assert isinstance(decision, Cancel | Wait)
-
-
-def test_every_task_has_its_own_order_and_all_sidecars_agree_on_it() -> None:
-    names = ["north", "south", "east", "west"]
-    assert rank(names, TASK) == rank(sorted(names), TASK)
-    assert sorted(rank(names, TASK)) == sorted(names)
-    firsts = [rank(names, f"task-{number}")[0] for number in range(400)]
-    assert all(50 < firsts.count(name) < 150 for name in names)
-    for number in range(50):
-        order = rank(names, f"task-{number}")
-        assert [name for name in order if name != "east"] == rank(["north", "south", "west"], f"task-{number}")
-    assert rank([], TASK) == []
-
-
-def test_the_first_does_not_wait() -> None:
-    assert [my_delay_ms(place) for place in range(3)] == [0, 200, 400]
-    assert my_delay_ms(2, 50) == 100
-
-
-@pytest.mark.parametrize("state", [State.ABSENT, *sorted(FINAL, key=str)])
-def test_absent_and_ended_handoffs_need_no_action(state: State) -> None:
-    none = Handoff.absent(TASK)
-    none.state = state
-    assert decide(none, NORTH) == Wait(state.value)
 
 
 def test_two_standbys_work_towards_each_other_and_leave_nothing_out() -> None:

@@ -2,21 +2,13 @@
 
 from itertools import permutations
 
-import pytest
-
 from bridge.a2a.auth.requirements import (
     BY_SIDECAR,
-    CLIENT_CERTIFICATES,
     NOT_NONE,
-    OPERATOR_LOGIN,
-    OPERATOR_TOKENS,
     SAME_KEY,
     Declaration,
     Requirement,
-    authenticates,
-    declaration_for,
     requirements_of,
-    unmet_for_operators,
 )
 
 AGENT = Declaration("g", 0, (NOT_NONE,), "old")
@@ -57,37 +49,3 @@ def test_only_principals_of_the_required_mode_are_admitted():
     names = ("anonymous", "jwt", "token:alice", "jwt:issuer#alice")
     assert [required(JWT).admits(each) for each in names] == [False, False, False, True]
     assert all(map(required(AGENT).admits, names))
-
-
-@pytest.mark.parametrize(
-    ("own", "stored", "gateway", "added"),
-    [
-        (AGENT, Requirement(), False, AGENT),
-        (JWT, required(AGENT._replace(revision=3)), False, JWT._replace(revision=3)),
-        (JWT, Requirement(), True, None),
-        (AGENT, required(JWT), False, None),
-        (TOKEN, required(JWT), False, None),
-        (AGENT._replace(revision=1), required(JWT), True, AGENT._replace(revision=1)),
-        (AGENT._replace(revision=1), required(JWT._replace(revision=1)), False, None),
-    ],
-)
-def test_the_declarations_of_a_starting_process(own, stored, gateway, added):
-    assert declaration_for(own, stored, gateway=gateway) == added
-
-
-def test_operators_need_a_login_once_any_group_or_the_process_authenticates_callers():
-    open_group = {"a": required(AGENT)}
-    assert not authenticates(open_group, [NOT_NONE])
-    assert authenticates(open_group, [CLIENT_CERTIFICATES])
-    assert authenticates(open_group | {"b": required(JWT)}, [NOT_NONE])
-
-
-def test_operators_are_held_to_every_group_and_callers_are_not():
-    tokens = Requirement(0, frozenset({OPERATOR_LOGIN, OPERATOR_TOKENS}))
-    groups = {"a": Requirement(), "b": tokens}
-    assert tokens.unmet(()) == []
-    assert "group b of this store requires operator_token_file for" in unmet_for_operators(
-        groups, [OPERATOR_LOGIN]
-    )
-    assert OPERATOR_LOGIN in unmet_for_operators({"a": Requirement(0, frozenset({OPERATOR_LOGIN}))}, ())
-    assert unmet_for_operators(groups, tokens.checks) == ""

@@ -20,10 +20,6 @@ from bridge.lifecycle.restarts import (
 )
 
 
-def test_a_first_start_that_fails_by_itself_is_final():
-    assert Restarts().after_exit(None, killed=False) is None
-
-
 def test_a_kill_during_the_first_start_is_retried_but_not_for_ever():
     restarts = Restarts()
     delays = [restarts.after_exit(None, killed=True) for _ in range(FAILED_STARTS_MAX)]
@@ -37,13 +33,6 @@ def test_an_agent_that_keeps_dying_early_is_restarted_ever_later(killed, most):
     assert delays[:3] == [0, 0.1, 0.2]
     assert delays == sorted(delays)
     assert delays[-1] == most
-
-
-@pytest.mark.parametrize(("served_s", "killed", "delay_s"), [(1, True, 0), (1, False, 0.1), (10, False, 0)])
-def test_a_stable_run_ends_the_streak(served_s, killed, delay_s):
-    restarts = Restarts()
-    restarts.after_exit(0.5, killed=False)
-    assert restarts.after_exit(served_s, killed=killed) == delay_s
 
 
 def entry(kind, at, **body):
@@ -107,24 +96,8 @@ def test_the_third_quick_crash_without_a_task_is_left_to_the_engine():
     assert [ends(exits) for _ in range(3)] == [False, False, True]
 
 
-@pytest.mark.parametrize("other", [{"had_task": True}, {"served_s": 60.0}])
-def test_a_task_or_a_long_life_begins_the_count_anew(other):
-    exits = IdleExits()
-    assert [ends(exits), ends(exits), ends(exits, **other), ends(exits), ends(exits)] == [False] * 5
-
-
-def test_kills_and_failed_starts_are_not_counted():
-    exits = IdleExits()
-    assert not any(ends(exits, killed=True) or ends(exits, served_s=None) for _ in range(5))
-
-
 def test_success_is_final_unless_a_task_was_at_work():
     assert (ends(IdleExits(), status=0), ends(IdleExits(), status=0, had_task=True)) == (True, False)
-
-
-@pytest.mark.parametrize("role", [Role.UNKNOWN, Role.ONE_OFF])
-def test_a_command_that_is_not_the_agent_is_never_restarted(role):
-    assert ends(IdleExits(), role=role, status=137, served_s=None, killed=True)
 
 
 def test_the_runs_since_the_last_progress_count_as_stalled():

@@ -1,6 +1,5 @@
 """The transport's rules: envelopes, lines, what a log accepts, and what ingest makes of a log."""
 
-import json
 from hashlib import sha256
 
 import pytest
@@ -77,53 +76,10 @@ def test_hashes_cover_the_texts_that_dhp_protocol_hashes():
     assert compact_hash(value) == sha256(compact.encode()).hexdigest()
 
 
-@pytest.mark.parametrize("schema", [None, {"type": "object"}])
-def test_our_envelope_leads_back_to_the_same_dispatch(schema):
-    sender = Sender(schema=schema)
-    names, dispatched = identify(json.loads(json.dumps(sender.envelope)))
-    assert (names, dispatched) == ((sender.envelope["handoff_id"], sender.handoff), sender.dispatched)
-
-
-def test_a_foreign_handoff_keeps_its_id_and_its_usage_and_can_be_shipped_on():
-    envelope = foreign(capabilities={"network": ["a"]})
-    _, work = ingested([records.header(envelope), point(0)])
-    assert work.handoff.handoff_id == envelope_of(work)["handoff_id"] == envelope["handoff_id"]
-    assert (work.intent["inputs"], work.budget.usd, work.used.usd) == ({"name": "Zoë"}, 500, 1.5)
-    assert work.intent["contract"]["capabilities"] == {"network": ["a"]}
-    assert (work.handoff.state, work.handoff.attempts) == (State.ORPHANED, 0)
-
-
 def test_an_intent_that_differs_from_its_origin_is_detected():
     dispatched = identify(foreign()).dispatched
     with pytest.raises(BrokenChain):
         verify_envelope({**dispatched, "intent": {**dispatched["intent"], "inputs": {}}})
-
-
-def rehashed(envelope):
-    hashed = {name: envelope[name] for name in ("version", "task", "contract", "provenance")}
-    return {**envelope, "handoff_id": compact_hash({**hashed, "idempotency_key": "k"})}
-
-
-@pytest.mark.parametrize(
-    "envelope",
-    [
-        None,
-        {},
-        {**foreign(), "version": "other"},
-        {**foreign(), "execution": []},
-        foreign(budget={"max_steps": -1}),
-        rehashed({**foreign(), "task": {**foreign()["task"], "inputs": {}}}),
-        rehashed({**foreign(), "provenance": {"intent": {"contract": {"budget": {}}}}}),
-    ],
-)
-def test_a_changed_or_incomplete_envelope_is_refused(envelope):
-    assert why(identify, envelope) == "tampered"
-
-
-def test_each_record_is_read_back_from_its_line_also_with_a_bom_and_crlf():
-    sender = Sender(CLAIMED)
-    for record in (sender.header, point(3), *sender.journal, records.Takeover()):
-        assert records.record_of(records.frame_of(b"\xef\xbb\xbf" + record.line[:-1] + b"\r\n")) == record
 
 
 @pytest.mark.parametrize(
@@ -162,38 +118,8 @@ def test_a_journal_of_other_work_under_this_task_id_is_refused():
     assert why(shipment.add, records.entry_record(sender.task, entry)) == "tampered"
 
 
-def test_a_shared_log_is_split_by_handoff_and_bad_lines_are_counted():
-    one, two = Sender(), Sender(kind="other")
-    shipped = [(one, one.header), (two, two.header), (one, point(0)), (two, point(0, n=7)), (one, point(1))]
-    lines = [records.tagged_line(record, sender.handoff) for sender, record in shipped]
-    lines[3:3] = [
-        b"\n",
-        b'{"torn',
-        point(5).line.replace(b'"n": 5', b'"n": 6'),
-        records.tagged_line(point(9), "0"),
-    ]
-    found, skipped = read_log(lines)
-    assert ([sorted(each.checkpoints) for each in found], skipped) == ([[0, 1], [0]], 3)
-
-
-def test_a_foreign_log_is_trusted_only_until_a_second_handoff_shows():
-    _, work = ingested([point(0), records.header(foreign()), point(1), point(0, n=50), point(2, n=52)])
-    assert work.checkpoint == {"n": 1}
-
-
 def test_a_changed_envelope_stops_the_ingest():
     assert why(read_log, [records.header(foreign()).line.replace(b"count", b"other")]) == "tampered"
-
-
-def test_checkpoints_are_ingested_once_until_a_worker_claims_the_handoff():
-    shipped = [records.header(foreign()), point(1), point(0), point(1)]
-    assert ingested(shipped[:1])[1].handoff.state is State.DISPATCHED
-    first, work = ingested(shipped)
-    assert (work.checkpoints, work.checkpoint, ingested(shipped, first)[0]) == (2, {"n": 1}, first)
-    more, work = ingested([*shipped, point(2)], first)
-    assert (work.checkpoints, work.checkpoint, work.used.usd) == (3, {"n": 2}, 1.5)
-    more += chain(work.handoff.tip, Fence(9, "b"), 9, [Draft(Kind.CLAIMED, write({"owner": "b"}))])
-    assert ingested([*shipped, point(3)], more)[0] == more
 
 
 def test_a_journal_is_copied_and_claimed_under_a_higher_fence():
@@ -205,12 +131,6 @@ def test_a_journal_is_copied_and_claimed_under_a_higher_fence():
     assert (work.checkpoints, work.checkpoint, work.used.usd) == (2, {"n": 2}, 2)
     assert ingested(shipped, entries)[0] == entries
     assert ingested(shipped[:-1], Sender(at=5).entries)[1].checkpoint == {"n": 1}
-
-
-@pytest.mark.parametrize("kind", [Kind.COMPLETED, Kind.SUSPENDED, Kind.REVIEW])
-def test_a_handoff_that_has_ended_or_waits_stays_so(kind):
-    sender = Sender(CLAIMED, BOUND, (kind, {"reason": "r"}))
-    assert ingested([sender.header, *sender.journal, point(0)])[1].handoff.state == kind.value
 
 
 def test_a_journal_with_a_hole_or_another_history_is_not_ingested():

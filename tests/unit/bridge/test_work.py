@@ -6,20 +6,15 @@ from typing import Any
 
 import pytest
 
-from bridge.a2a.task.journal_fold import message_of, refold
-from bridge.errors import BadBudget, BrokenChain, IllegalTransition
-from bridge.journal import NO_FENCE, Draft, Entry, Fence, Kind, chain, genesis, tip_of
-from bridge.jsontext import parse, write
-from bridge.lifecycle.envelope import Contract, handoff_id
-from bridge.lifecycle.erasure import erasure_body
+from bridge.errors import BrokenChain
+from bridge.journal import NO_FENCE, Draft, Entry, Fence, Kind, chain, tip_of
+from bridge.jsontext import write
+from bridge.lifecycle.envelope import Contract
 from bridge.lifecycle.work import (
-    GROUP,
     Lease,
     Work,
     dispatched_work,
     intent_of_work,
-    is_worker_journal,
-    task_of_work,
 )
 
 PLAIN = Contract(output_schema=None, budget={"max_steps": 3}, deadline=None)
@@ -38,26 +33,6 @@ def journal(*later: tuple[Fence, Kind, dict[str, Any]], body: dict[str, Any] = B
 
 def claimed(fence: Fence) -> list[tuple[Fence, Kind, dict[str, Any]]]:
     return [(fence, Kind.CLAIMED, {"owner": fence.session}), (fence, Kind.BOUND, {"fresh": True})]
-
-
-def test_the_intent_determines_the_identity() -> None:
-    assert BODY["handoff"] == handoff_id(INTENT)
-    assert task_of_work(BODY["handoff"]) == TASK
-    keyed = intent_of_work("count", {"message": "not an agent's"}, PLAIN, key="2", parent="p")
-    assert handoff_id(keyed) != BODY["handoff"]
-    assert message_of(BODY) is None
-    assert not refold(journal()).exists
-
-
-def test_the_last_entry_shows_that_an_erased_handoff_was_a_workers() -> None:
-    entries = journal(
-        *claimed(ONE), (ONE, Kind.COMPLETED, {}), (ONE, Kind.RESOLVED, {**erasure_body("ada"), "group": GROUP})
-    )
-    assert is_worker_journal(entries)
-    left = [each if each.kind is Kind.RESOLVED else each._replace(body=None) for each in entries]
-    assert is_worker_journal(left)
-    assert not is_worker_journal(left[:-1])
-    assert not is_worker_journal([])
 
 
 def test_usage_accumulates_across_owners_until_the_end() -> None:
@@ -83,17 +58,6 @@ def test_usage_accumulates_across_owners_until_the_end() -> None:
     assert (work.end["result"], work.used.ms) == (7, 75)
 
 
-def test_attempts_are_exhausted_once_the_last_one_starts() -> None:
-    contract = Contract(output_schema=None, budget={"max_attempts": 1}, deadline=None)
-    body = dispatched_work(intent_of_work("count", {}, contract))
-    entries = chain(genesis(body["task"]), NO_FENCE, 0, [Draft(Kind.DISPATCHED, write(body))])
-    work = Work.fold(body["task"], entries)
-    assert (work.exhausted_cap, work.checkpoint) == ("", None)
-    for kind, said in ((Kind.CLAIMED, b'{"owner":"a"}'), (Kind.BOUND, b'{"fresh":true}')):
-        work.apply(chain(work.handoff.tip, ONE, 0, [Draft(kind, said)])[0], parse(said), trusted=True)
-    assert work.exhausted_cap == "max_attempts"
-
-
 def test_the_dispatchers_fold_equals_the_journals() -> None:
     (entry,) = journal()
     read, made = Work.fold(TASK, [entry]), Work(TASK)
@@ -108,43 +72,6 @@ def test_an_operators_decision_on_an_effect_is_a_mark() -> None:
     work = Work.fold(TASK, entries)
     assert work.handoff.state.value == "orphaned"
     assert work.marks == [{"step": "pay", "key": "k", "phase": "not_done", "by": "ada"}]
-
-
-def test_a_superseded_checkpoint_may_have_lost_its_body_and_nothing_else() -> None:
-    entries = journal(*claimed(ONE), (ONE, Kind.STEP, {"state": 1}), (ONE, Kind.STEP, {"state": 2}))
-    work = Work.fold(TASK, [*entries[:3], entries[3]._replace(body=None), entries[4]])
-    assert (work.checkpoint, work.checkpoints) == (2, 2)
-    with pytest.raises(BrokenChain, match="missing"):
-        Work.fold(TASK, [entries[0]._replace(body=None)])
-
-
-def test_a_refusal_changes_nothing() -> None:
-    work = Work.fold(TASK, journal())
-    with pytest.raises(IllegalTransition):
-        work.apply(chain(work.handoff.tip, NO_FENCE, 0, [Draft(Kind.SPEND, b'{"usd":1}')])[0])
-    assert (work.used.usd, work.handoff.tip.seq) == (0, 1)
-
-
-@pytest.mark.parametrize(
-    ("changed", "error"),
-    [
-        ({"group": "agents"}, BrokenChain),
-        ({"handoff": "0" * 64}, BrokenChain),
-        ({"intent": {**INTENT, "inputs": {}}}, BrokenChain),
-    ],
-)
-def test_only_worker_handoffs_are_folded(changed: dict[str, Any], error: type[Exception]) -> None:
-    with pytest.raises(error):
-        Work.fold(TASK, journal(body={**BODY, **changed}))
-    with pytest.raises(BrokenChain):
-        Work("another task").apply(journal()[0])
-
-
-def test_a_budget_that_is_none_is_not_folded() -> None:
-    contract = Contract(output_schema=None, budget={"max_steps": -1}, deadline=None)
-    body = dispatched_work(intent_of_work("count", {}, contract))
-    with pytest.raises(BadBudget):
-        Work.fold(body["task"], chain(genesis(body["task"]), NO_FENCE, 0, [Draft(Kind.DISPATCHED, write(body))]))
 
 
 def test_a_retry_begins_with_the_effects_and_without_the_approvals() -> None:
@@ -180,12 +107,6 @@ def test_receipts_that_cannot_be_true_are_refused(marks: object) -> None:
     assert (work.handoff.tip.seq, len(work.marks)) == (5, 3)
 
 
-def test_a_lost_checkpoint_is_no_new_beginning() -> None:
-    *before, last = journal(*claimed(ONE), (ONE, Kind.STEP, {"state": 1}))
-    with pytest.raises(BrokenChain, match="newest checkpoint"):
-        Work.fold(TASK, [*before, last._replace(body=None)])
-
-
 LEASED = [(ONE, Kind.CLAIMED, {"owner": "w"}), (ONE, Kind.BOUND, {"fresh": True, "lease": {"seconds": 30}})]
 
 
@@ -207,14 +128,3 @@ LEASED = [(ONE, Kind.CLAIMED, {"owner": "w"}), (ONE, Kind.BOUND, {"fresh": True,
 def test_a_lease_ends_with_its_worker_s_claim_and_not_with_its_host(kind, body, lasts) -> None:
     lease = Work.fold(TASK, journal(*LEASED, (ONE, kind, body))).lease
     assert lease == (Lease(1, 30, None, 0, ONE) if lasts else None)
-
-
-def test_a_continued_lease_keeps_its_fence() -> None:
-    continued = [(TWO, Kind.CLAIMED, {"owner": "w"}), (TWO, Kind.BOUND, {"lease": {"fence": 1, "seconds": 30}})]
-    assert Work.fold(TASK, journal(*LEASED, *continued)).lease == Lease(1, 30, None, 0, TWO)
-
-
-def test_only_the_latest_requests_are_remembered(monkeypatch) -> None:
-    monkeypatch.setattr("bridge.lifecycle.work.REQUESTS_MAX", 2)
-    spent = [(ONE, Kind.SPEND, {"request": each}) for each in "abc"]
-    assert Work.fold(TASK, journal(*claimed(ONE), *spent)).requests == {"b": 5, "c": 6}

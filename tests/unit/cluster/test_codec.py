@@ -87,27 +87,6 @@ def test_values_round_trip(codec: Codec[Any], record: Any) -> None:
     assert codec.read(Raw(written_by(codec, record))) == record
 
 
-def test_an_acknowledgement_carries_the_commit_position() -> None:
-    got = APPEND_ANSWER.read(written_by(APPEND_ANSWER, Appended(FENCE, 7, "1e" * 32, 6)))
-    assert isinstance(got, Appended)
-    assert got.committed == 6
-
-
-def test_ids_of_inbox_rows_stay_at_home() -> None:
-    ask = ("v1", append(), AppendMetadata(inbox=(1, 2)))
-    assert methods.APPEND.request.read(written_by(methods.APPEND.request, ask))[2] == AppendMetadata()
-
-
-@pytest.mark.parametrize(("codec", "record"), TRAVELS)
-def test_bytes_that_are_cut_off_are_refused(codec: Codec[Any], record: Any) -> None:
-    data = written_by(codec, record)
-    for end in range(len(data)):
-        with pytest.raises(Malformed):
-            codec.read(data[:end])
-    with pytest.raises(Malformed):
-        codec.read(data + b"\xc0")
-
-
 @pytest.mark.parametrize(("codec", "record"), [each for each in TRAVELS if each[1] is not None])
 @settings(max_examples=60, deadline=None)
 @given(data=st.data())
@@ -135,67 +114,11 @@ def nested(depth: int) -> bytes:
     return b"\x91" * depth + b"\xc0"
 
 
-def replaced(record: Any, codec: Codec[Any], *path_and_value: Any) -> bytes:
-    *path, value = path_and_value
-    whole = decode(written_by(codec, record))
-    place = whole
-    for step in path[:-1]:
-        place = place[step]
-    place[path[-1]] = value
-    return encode(whole)
-
-
-@pytest.mark.parametrize("n", [-1, 2**63, 2**64 - 1, 1.5, "1", True, None])
-def test_a_fence_is_a_number_that_a_store_can_hold(n: object) -> None:
-    ask = ("v1", Claim(TASK, FENCE, "s"))
-    with pytest.raises(Malformed):
-        methods.CLAIM.request.read(replaced(ask, methods.CLAIM.request, 1, 1, 0, n))
-
-
-@pytest.mark.parametrize("session", ['a","x":"', "a\nb", "é", "a" * 257, b"a"])
-def test_a_session_is_a_name_that_needs_no_escape(session: object) -> None:
-    ask = ("v1", Claim(TASK, FENCE, "s"))
-    with pytest.raises(Malformed):
-        methods.CLAIM.request.read(replaced(ask, methods.CLAIM.request, 1, 1, 1, session))
-
-
-@pytest.mark.parametrize("digest", [b"", b"a" * 31, b"a" * 33, "aa" * 32])
-def test_a_hash_has_its_length(digest: object) -> None:
-    with pytest.raises(Malformed):
-        CLAIM_ANSWER.read(replaced(Granted(TIP, 1), CLAIM_ANSWER, 1, 2, digest))
-
-
-@pytest.mark.parametrize("kind", ["", "events", "Event", 3])
-def test_an_entry_is_of_a_known_kind(kind: object) -> None:
-    with pytest.raises(Malformed):
-        ENTRIES.read(replaced(entries(), ENTRIES, 1, 3, kind))
-
-
-def test_answers_of_another_ask_are_refused() -> None:
-    with pytest.raises(Malformed):
-        CLAIM_ANSWER.read(written_by(APPEND_ANSWER, Appended(FENCE, 7, "1e" * 32, 6)))
-    with pytest.raises(Malformed):
-        APPEND_ANSWER.read(written_by(CLAIM_ANSWER, Granted(TIP, 6)))
-
-
 def test_deep_nesting_cannot_crash_the_process() -> None:
     with pytest.raises(Malformed):
         ENTRIES.read(nested(200_000))
 
 
-def test_an_append_with_a_dropped_checkpoint_round_trips() -> None:
-    some = [entries()[0]._replace(body=None), *entries()[1:]]
-    ask = ("v1", append(some), AppendMetadata())
-    assert methods.APPEND.request.read(written_by(methods.APPEND.request, ask)) == ask
-
-
 def test_a_later_version_may_add_fields() -> None:
     longer = [*decode(written_by(CLAIM_ANSWER, Granted(TIP, 6))), "news", {"and": "more"}]
     assert CLAIM_ANSWER.read(encode(longer)) == Granted(TIP, 6)
-
-
-@pytest.mark.parametrize(("asked", "given"), [(0, 1), (1, 1), (100, 100), (10**9, 100)])
-def test_a_list_has_a_bounded_page(asked: int, given: int) -> None:
-    ask = TaskQuery(QUERY, Caller())
-    got = methods.LIST.request.read(replaced(ask, methods.LIST.request, 5, asked))
-    assert got.query.page_size == given

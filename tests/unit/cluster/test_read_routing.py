@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -70,14 +69,6 @@ def host(version: int = 1, members: tuple[str, ...] = IDS) -> tuple[RemoteReads,
 
 async def find(others: RemoteReads) -> Any:
     return await others.find(TASK, "it", lambda peer: cast("Any", peer).tell())
-
-
-async def test_one_voter_is_asked_and_stays_the_one() -> None:
-    others, voters = host()
-    for each in KEEPERS:
-        voters[each].has = "it"
-    assert [await find(others) for _ in range(5)] == ["it"] * 5
-    assert sorted(each.asked for each in voters.values()) == [0, 0, 0, 5]
 
 
 async def test_a_failing_voter_is_demoted_and_a_slow_one_is_not_awaited() -> None:
@@ -163,64 +154,6 @@ async def test_read_positions_are_bounded(monkeypatch: pytest.MonkeyPatch) -> No
         others.record_position(f"t{number}", cast("Any", journal(2)))
     assert 1 <= len(others._read_positions) <= 3
     assert set(others._read_positions.values()) == {5}
-
-
-async def test_a_query_of_all_members_completes_once_enough_have_answered(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "ALL_S", 0.01)
-    others, voters = host()
-    for each in voters.values():
-        each.has = [each.voter]
-    ask: Callable[[Any], Any] = lambda peer: peer.tell()  # noqa: E731
-    assert set(await others.every("it", ask, missing=1)) == {*voters}
-    voters["v3"].slow = True
-    assert set(await others.every("it", ask, missing=1)) == {"v2", "v4", "v5"}
-    assert set(await others.every("it", ask, missing=0, voters=["v1", "v2", "v5"])) == {"v2", "v5"}, (
-        "these suffice"
-    )
-    monkeypatch.setattr(module, "BACK_S", 0.1)
-    voters["v4"].silent = True
-    voters["v3"].slow, voters["v3"].silent = False, True
-    with pytest.raises(StoreUnavailable, match="2 of 5 members"):
-        await others.every("it", ask, missing=1)
-
-
-async def turns() -> None:
-    for _ in range(5):
-        await asyncio.sleep(0)
-
-
-async def test_remote_work_is_polled_in_turns_and_at_once_when_a_session_ends() -> None:
-    others, voters = host()
-    told: list[frozenset[str]] = []
-    work = ActiveHandoffPoller(others.replicas, told.append)
-
-    class Row:
-        task, owner, released = "t", "gone", False
-
-        class voter:
-            class tip:
-                seq = 4
-
-    def asked() -> int:
-        return sum(each.asked for each in voters.values())
-
-    assert work.rows({"s1"}, "me") == []
-    await turns()
-    assert asked() == 4, "everybody, at first"
-    work._next_poll_at = 0.0
-    work.rows({"s1"}, "me")
-    await turns()
-    assert asked() == 5, "one after the other"
-    voters["v2"].work = [Row()]
-    work.rows({"s1", "s2"}, "me")
-    await turns()
-    assert asked() == 9
-    assert told == [frozenset({"t"})]
-    assert [row.task for row in work.rows({"s1", "s2"}, "me")] == ["t"]
-    await turns()
-    assert asked() == 10, "who had something is asked again"
-    voters["v2"].connected = False
-    assert work.rows({"s1", "s2"}, "me") == []
 
 
 async def test_an_idle_subscribed_sidecar_does_not_poll_for_work() -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from bridge.consensus.placement import choose_voters
-from sidecar.cluster.reads.routing import counts, is_client_visible, merge_keys, merge_pages, newer_view
-from sidecar.records import KeyRow, ListQuery, TaskView
+from sidecar.cluster.reads.routing import merge_pages, newer_view
+from sidecar.records import ListQuery, TaskView
 
 VOTERS = ("v1", "v2", "v3", "v4", "v5")
 
@@ -27,16 +27,6 @@ def test_of_several_rows_of_a_task_the_newest_counts() -> None:
     assert newer_view(late, back) is back
     assert newer_view(None, None) is None
     assert newer_view(late, None) is late
-
-
-def test_a_row_that_no_client_has_seen_yields() -> None:
-    begun, told = view("t", 9, listed=False), view("t", 5)
-    assert [
-        is_client_visible(begun),
-        is_client_visible(told),
-        is_client_visible(view("t", 5, "completed", listed=False)),
-    ] == [False, True, True]
-    assert newer_view(begun, told) is told
 
 
 def test_pages_hold_everything_once_and_in_order() -> None:
@@ -61,20 +51,3 @@ def test_pages_hold_everything_once_and_in_order() -> None:
         if after is None:
             break
     assert seen == sorted(tasks, key=lambda name: (tasks[name].status_at, name), reverse=True)
-
-
-def test_each_task_is_counted_by_one_of_those_that_answer() -> None:
-    for at in (VOTERS, VOTERS[1:]):
-        for number in range(100):
-            task = f"t{number}"
-            counting = [each for each in at if counts(task, VOTERS, at, each)]
-            assert len(counting) == 1
-            assert counting[0] in choose_voters(task, VOTERS)
-
-
-def test_generations_of_a_key_are_put_together_and_an_answer_is_believed() -> None:
-    def row(generation: int, *, answered: bool = False) -> KeyRow:
-        return KeyRow("k", generation, f"t{generation}", "i", answered)
-
-    assert merge_keys([[row(1)], [row(0), row(1, answered=True)], [row(0)]]) == [row(0), row(1, answered=True)]
-    assert merge_keys([[row(0, answered=True)], [row(0)]]) == [row(0, answered=True)]

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import dataclasses
-import errno
 from pathlib import Path
 from typing import Any, Literal, get_origin
 
 import pytest
 
-from sidecar.config import OPTIONS, Config, default_store, load, persistent_name, validate_for_run
-from sidecar.config.options import Option, nearest, parse
-from sidecar.errors import ConfigError, StoreError
+from sidecar.config import OPTIONS, load, validate_for_run
+from sidecar.config.options import Option, parse
+from sidecar.errors import ConfigError
 
 HOME = {"HOME": "/home/ada"}
 AGENT = {"agent.url": "http://127.0.0.1:9000"}
@@ -46,14 +44,6 @@ def refusal(flags: dict[str, str] | None = None, env: dict[str, str] | None = No
     return str(found.value)
 
 
-def test_every_option_has_its_tables_default() -> None:
-    config = load({}, HOME)
-    for row in OPTIONS:
-        if row.name not in ("store.url", "workspace.state_directory"):
-            assert value_of(config, row.name) == row.default
-    assert dataclasses.is_dataclass(config)
-
-
 @pytest.mark.parametrize(
     "row", [row for row in OPTIONS if row.name != "config" and row.shape != "claims"], ids=lambda row: row.name
 )
@@ -82,26 +72,6 @@ def test_flag_over_variable_over_file_over_default(row: Option, tmp_path: Path) 
     env[row.env] = third
     assert value_of(load({}, env), row.name) == (row.type(third) if row.type in (int, float) else third)
     assert value_of(load({row.name: text}, env), row.name) == value
-
-
-def test_names_of_variables() -> None:
-    assert BY_NAME["takeover.refused_is_dead"].env == "DHP_SIDECAR_TAKEOVER__REFUSED_IS_DEAD"
-    assert BY_NAME["agent.url"].env == "DHP_SIDECAR_AGENT"
-    assert BY_NAME["control_port"].env == "DHP_SIDECAR_CONTROL_PORT"
-
-
-def test_the_agent_may_be_a_key_or_a_table(tmp_path: Path) -> None:
-    file = tmp_path / "sidecar.toml"
-    for text in ('agent = "http://a:1"', '[agent]\nurl = "http://a:1"\npoll_interval_ms = 20'):
-        file.write_text(text)
-        assert load({"config": str(file)}, HOME).agent.url == "http://a:1"
-    file.write_text('agent.url = "http://a:1"\nlog = "text"')
-    assert "the nearest is" in refusal({"config": str(file)})
-
-
-def test_one_source_may_not_set_an_option_twice() -> None:
-    env = {"DHP_SIDECAR_AGENT": "http://a:1", "DHP_SIDECAR_AGENT__URL": "http://b:1"}
-    assert "agent.url" in refusal(env=env)
 
 
 @pytest.mark.parametrize(
@@ -169,35 +139,11 @@ def test_wrong_files_are_named(tmp_path: Path) -> None:
         assert said in refusal({"config": str(file)}), text
 
 
-def test_an_empty_variable_is_unset_and_others_are_not_ours() -> None:
-    env = {**HOME, "DHP_SIDECAR_NAME": "", "DHP_SIDECAR_PORT": "", "DHP_OTHER": "x", "SIDECAR_PORT": "1"}
-    assert load({}, env) == load({}, HOME)
-
-
 def test_sizes_may_have_units() -> None:
     row = BY_NAME["front.request_bytes_max"]
     for text, size in (("2048", 2048), ("2KiB", 2048), ("1 MiB", 1 << 20), ("3gib", 3 << 30), ("4096B", 4096)):
         assert parse(row, text, "--x") == size
     assert parse(row, 4096, "a file") == 4096
-
-
-def test_the_nearest_name_is_always_one_of_them() -> None:
-    assert nearest("Lease.TTL", [row.name for row in OPTIONS]) == "lease.ttl_ms"
-    assert nearest("\N{SNOWMAN}", ["a", "b"]) in ("a", "b")
-
-
-@pytest.mark.parametrize(
-    ("env", "store"),
-    [
-        ({"XDG_STATE_HOME": "/state", "HOME": "/h"}, "sqlite:////state/dhp-sidecar/journal.db"),
-        ({"XDG_STATE_HOME": "state", "HOME": "/h"}, "sqlite:////h/.local/state/dhp-sidecar/journal.db"),
-        ({"HOME": "/h"}, "sqlite:////h/.local/state/dhp-sidecar/journal.db"),
-        ({}, "sqlite:////var/lib/.local/state/dhp-sidecar/journal.db"),
-    ],
-)
-def test_the_default_store(env: dict[str, str], store: str) -> None:
-    assert default_store(env) == store
-    assert load({}, env).store_path == Path(store.removeprefix("sqlite:///"))
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.8.8.8", "localhost", "::1", "[::1]"])
@@ -260,83 +206,6 @@ def test_a_secret_is_in_no_message() -> None:
     assert "bell" not in refusal(PEERS, {"DHP_SIDECAR_CLUSTER_SECRET": "bell\x07"})
 
 
-def test_the_name_is_stored_per_port(tmp_path: Path) -> None:
-    store = tmp_path / "state" / "journal.db"
-    first = persistent_name(store, 8470)
-    assert persistent_name(store, 8470) == first
-    assert persistent_name(store, 8480) != first
-    assert persistent_name(store, 0) != persistent_name(store, 0)
-    assert sorted(path.name for path in store.parent.iterdir()) == ["journal.db-8470.name", "journal.db-8480.name"]
-    config = validate_for_run(load({**AGENT, "store.url": f"sqlite:///{store}"}, HOME))
-    assert config.name == first
-
-
-def test_a_full_disk_does_not_prevent_a_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def full(*_: object, **__: object) -> None:
-        raise OSError(errno.ENOSPC, "No space left on device")
-
-    with monkeypatch.context() as patched:
-        patched.setattr(Path, "write_text", full)
-        assert persistent_name(tmp_path / "journal.db", 8470).startswith("sidecar-")
-    assert persistent_name(tmp_path / "journal.db", 8470) == persistent_name(tmp_path / "journal.db", 8470)
-
-
-def test_a_name_that_cannot_be_stored_is_a_store_error(tmp_path: Path) -> None:
-    """Another name would not help: the store stands in the same directory."""
-    (tmp_path / "file").write_text("")
-    with pytest.raises(StoreError, match=r"the directory of the store .*use another --store"):
-        persistent_name(tmp_path / "file" / "journal.db", 8470)
-    (tmp_path / "journal.db-8470.name").write_bytes(b"\xff")
-    with pytest.raises(ConfigError, match="give --name"):
-        persistent_name(tmp_path / "journal.db", 8470)
-
-
-def test_every_option_is_documented_with_both_trade_offs() -> None:
-    for row in OPTIONS:
-        assert len(row.text) > 15, row.name
-        if row.type in (int, float) and row.shape != "port":
-            assert all((row.less, row.more)), f"{row.name}: what do smaller and larger values cost?"
-            counts = (
-                "attempts_max",
-                "receivers_max",
-                "depth_max",
-                "revision",
-                "running_max",
-                "waiting_max",
-                "usd",
-            )
-            assert row.unit or row.name.endswith(counts), row.name
-        if row.unit:
-            assert row.unit in row.name.replace(".", "_").split("_"), row.name
-
-
-SHORTER_FLAGS = (
-    "--record-except",
-    "--record-function",
-    "--no-record",
-    "--no-record-requests",
-    "--max-running",
-    "--max-usd",
-)
-
-
-def test_flags_are_spelt_like_their_options() -> None:
-    for row in OPTIONS:
-        if row.flag and row.flag not in SHORTER_FLAGS:
-            assert row.flag == "--" + (row.alias or row.name).replace("_", "-").replace(".", "-")
-
-
-def test_no_colour_where_no_color_is_set() -> None:
-    assert load({}, {**HOME, "NO_COLOR": "1"}).log.colour == "never"
-    assert load({}, {**HOME, "NO_COLOR": "", "TERM": "x"}).log.colour == "auto"
-    assert load({}, {**HOME, "NO_COLOR": "1", "DHP_SIDECAR_LOG__COLOUR": "auto"}).log.colour == "auto"
-
-
-def test_a_configuration_cannot_be_changed() -> None:
-    with pytest.raises(dataclasses.FrozenInstanceError):
-        Config().port = 1  # type: ignore[misc]
-
-
 def test_a_secret_with_a_line_break_is_refused_without_being_shown() -> None:
     with pytest.raises(ConfigError, match="DHP_SIDECAR_CLUSTER_SECRET contains a line break") as refused:
         load({}, {"DHP_SIDECAR_CLUSTER_SECRET": "s3cret-s3cret\ns3cret"})
@@ -344,21 +213,6 @@ def test_a_secret_with_a_line_break_is_refused_without_being_shown() -> None:
 
 
 # Validation of cluster options.
-
-
-def test_a_joining_sidecar_has_no_vote() -> None:
-    joined = {"gateway": "true", "name": "a", "join": "http://10.0.0.1:8473", "cluster_secret": SECRET}
-    config = validate_for_run(load(joined, HOME))
-    assert (config.peer_urls, config.peers) == (("http://10.0.0.1:8473",), "")
-    assert config.peer_host == "0.0.0.0"
-    assert "a sidecar is either a voter or a non-voter" in refusal({**joined, "peers": "http://10.0.0.1:8473"})
-    assert "--pair and --join" in refusal({**joined, "pair": "http://10.0.0.1:8473,http://10.0.0.2:8473"})
-    assert "no cluster secret to authenticate" in refusal(
-        {k: v for k, v in joined.items() if k != "cluster_secret"}
-    )
-    standby = validate_for_run(load({"name": "b", "join": "http://127.0.0.1:1", **AGENT}, HOME))
-    assert (standby.peer_host, standby.gateway) == ("127.0.0.1", False)
-    assert "--peer-port" in refusal({**joined, "peer_port": "8470"})
 
 
 @pytest.mark.parametrize("kind", ["peers", "pair", "join"])

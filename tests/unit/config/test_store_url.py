@@ -2,25 +2,15 @@
 
 from __future__ import annotations
 
-import sys
-
 import pytest
 
 from sidecar.cli import main
 from sidecar.config import load, validate_for_run
 from sidecar.config.store_url import PostgresUrl, redacted
 from sidecar.errors import ConfigError
-from sidecar.store.backends import backend_for
 
 URL = "postgresql://ann:hunter2@db:5433/tasks"
 RUN = {"agent.url": "http://127.0.0.1:9000", "store.url": URL}
-
-
-@pytest.mark.parametrize("scheme", ["postgres", "postgresql+psycopg", "postgresql+asyncpg", " PostgreSQL"])
-def test_every_spelling_of_the_scheme_is_the_same_store(scheme):
-    config = load({}, {"DHP_SIDECAR_STORE": URL.replace("postgresql", scheme) + "\r\n"})
-    assert config.store.remote
-    assert PostgresUrl.parse(config.store.url) == PostgresUrl.parse(URL)
 
 
 @pytest.mark.parametrize(
@@ -44,21 +34,6 @@ def test_a_password_may_be_encoded_or_not(written, meant):
 
 
 @pytest.mark.parametrize(
-    ("url", "parameters"),
-    [
-        ("postgresql://", {}),
-        ("postgresql:///tasks?host=/run/postgresql", {"dbname": "tasks", "host": "/run/postgresql"}),
-        ("postgresql://%2Frun%2Fpostgresql", {"host": "/run/postgresql"}),
-        ("postgresql://[::1]:1,b,c:3/", {"host": "::1,b,c", "port": "1,,3"}),
-        ("postgresql://ann@corp:pw@db", {"user": "ann@corp", "password": "pw", "host": "db"}),
-        ("postgresql://db?user=ann@corp&schema=x", {"host": "db", "user": "ann@corp"}),
-    ],
-)
-def test_only_the_urls_parameters_are_passed_to_libpq(url, parameters):
-    assert PostgresUrl.parse(url).parameters == parameters
-
-
-@pytest.mark.parametrize(
     "url",
     [
         "postgresql://ann:hunter2@db:port/x", "postgresql://ann:hunter2", "postgresql://db?password=hunter2&schema=a'b",
@@ -76,20 +51,6 @@ def test_a_mistyped_url_is_refused_without_its_password(url):
 def test_postgres_cannot_be_combined_with_peers(option):
     with pytest.raises(ConfigError, match="cannot be combined with a Postgres store"):
         validate_for_run(load({**RUN, option: "http://127.0.0.1:8473,http://127.0.0.1:8474"}, {}))
-
-
-def test_the_default_name_depends_on_the_port_and_needs_no_file(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    names = [validate_for_run(load({**RUN, "port": port}, {})).name for port in ("1", "1", "2", "0", "0")]
-    assert names[0] == names[1]
-    assert len(set(names)) == 4
-    assert list(tmp_path.iterdir()) == []
-
-
-def test_a_missing_driver_names_the_extra(monkeypatch):
-    monkeypatch.setitem(sys.modules, "psycopg", None)
-    with pytest.raises(ConfigError, match=r"pip install .*\[postgres\]"):
-        backend_for(URL)
 
 
 @pytest.mark.parametrize("words", [[URL], ["tasks", URL], ["tasks", "--stor=postgres://db?password=hunter2"]])

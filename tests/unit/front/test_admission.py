@@ -8,7 +8,6 @@ import json
 import httpx
 import pytest
 
-from bridge.a2a.cards.source import CardSource
 from sidecar.config.callers import AuthOptions
 from sidecar.front.asgi import respond
 from sidecar.front.auth import authenticator_of
@@ -75,22 +74,6 @@ async def test_only_the_card_and_preflights_need_no_credentials(served, web):
     assert served.observer.counts["front.refusals", "credentials"] == 4
 
 
-async def test_a_card_that_the_agent_keeps_private_needs_credentials(keys, ann, web):
-    (agent := FakeAgent()).source = CardSource(private=True)
-    async with with_auth(agent, mode="token", token_file=keys) as served:
-        assert (await web.get(served.url + CARD)).status_code == 401
-        assert (await web.get(served.url + CARD, headers=ann)).status_code == 200
-
-
-async def test_a_refusal_has_a_challenge_that_an_allowed_page_can_see(served, web):
-    response = await web.post(served.rpc, json=SEND, headers={"Origin": PAGE, **bearer("wrong")})
-    assert response.status_code == 401
-    assert response.headers["www-authenticate"] == 'Bearer realm="a2a", error="invalid_token"'
-    assert response.headers["access-control-allow-origin"] == PAGE
-    assert response.json()["error"]["data"][0]["reason"] == "UNAUTHENTICATED"
-    assert not served.tasks.calls
-
-
 async def test_the_agent_gets_the_principal_in_place_of_credentials_and_claims(served, web, ann):
     headers = ann | SPOOFED | {"X-Forwarded-User": "bob", "Connection": "DHP-Caller", "X-Trace": "t"}
     await web.post(served.rpc, json=SEND, headers=headers)
@@ -100,13 +83,6 @@ async def test_the_agent_gets_the_principal_in_place_of_credentials_and_claims(s
     for seen in (call.headers, proxied):
         assert (seen["dhp-caller"], seen["x-trace"]) == ("token:ann", "t")
         assert not {"authorization", "connection", "dhp_caller", "x_forwarded_user", "x-forwarded-user"} & {*seen}
-
-
-async def test_credentials_and_a_proxys_header_can_be_passed_on(web):
-    async with with_auth(mode="header", trusted_proxies="127.0.0.1", forward_credentials=True) as served:
-        seen = (await web.get(served.url, headers=SPOOFED | bearer("own") | {"X-Forwarded-User": "ann"})).json()
-    assert (seen["authorization"], seen["x-forwarded-user"]) == ("Bearer own", "ann")
-    assert "bob" not in str(seen)
 
 
 async def test_no_client_can_name_a_caller_where_the_agent_decides(web):

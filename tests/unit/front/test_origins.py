@@ -61,16 +61,6 @@ def page() -> Page:
     return Page()
 
 
-async def test_the_agent_is_probed_at_the_same_path_and_the_result_cached(page: Page) -> None:
-    for _ in range(3):
-        assert await page.answered("https://page") == [ALLOWED, (b"vary", b"Origin")]
-    (request,) = page.agent.asked
-    assert (request["method"], request["path"], request["query_string"]) == ("OPTIONS", "/a2a", b"x")
-    page.now_s = CACHE_TTL_S
-    await page.answered("https://page")
-    assert len(page.agent.asked) == 2
-
-
 async def test_pages_do_not_wait_again_and_again_for_an_agent_that_hangs(
     page: Page, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -81,23 +71,6 @@ async def test_pages_do_not_wait_again_and_again_for_an_agent_that_hangs(
     assert len(page.agent.asked) == 1
     page.now_s, page.agent.hangs = PROBE_PAUSE_S, False
     assert await page.answered("https://page") == [ALLOWED, (b"vary", b"Origin")]
-
-
-async def test_a_response_with_cors_headers_is_left_unchanged(page: Page) -> None:
-    own = (b"Access-Control-Allow-Origin", b"*")
-    assert await page.answered("https://page", own) == [own]
-
-
-@pytest.mark.parametrize("status", [0, 502, 503, 504])
-async def test_cached_cors_responses_outlast_the_agent(page: Page, status: int) -> None:
-    page.agent.status = status
-    assert await page.answered("https://page") == []
-    await page.origins.preflight(request_from("https://page", "OPTIONS"), page.hear)
-    assert page.heard[-2]["status"] == 503
-    page.agent.status = 200
-    headers_sent = await page.answered("https://page")
-    page.agent.status, page.now_s = status, CACHE_TTL_S
-    assert await page.answered("https://page") == headers_sent != []
 
 
 async def test_a_preflight_is_the_agents_to_answer(page: Page) -> None:

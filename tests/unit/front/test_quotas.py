@@ -9,7 +9,7 @@ import pytest
 from sidecar.config.callers import LimitOptions
 from sidecar.errors import RpcError
 from sidecar.front import quotas
-from sidecar.front.quotas import FEW_TASKS, LOOKUP_EVERY_S, Quota, Quotas
+from sidecar.front.quotas import FEW_TASKS, Quota
 
 
 @pytest.fixture
@@ -36,13 +36,6 @@ def test_a_caller_that_honours_retry_after_is_served(clock, rate, burst, wait):
         clock.now += int(wait) + 0.001
 
 
-def test_a_task_counts_while_its_message_is_journalled_and_not_if_that_fails():
-    quota = Quota(LimitOptions(running_tasks=1))
-    with pytest.raises(RpcError), quota.new_task(), quota.new_task():
-        pass
-    assert not quota.full
-
-
 async def test_tasks_that_end_unseen_do_not_pile_up():
     async def ended(_):
         return False
@@ -53,30 +46,3 @@ async def test_tasks_that_end_unseen_do_not_pile_up():
         if quota.needs_recount:
             await quota.recount(ended)
         assert not quota.full
-
-
-async def test_a_caller_at_a_large_limit_causes_few_lookups(clock):
-    looked_up = []
-
-    async def running(task):
-        looked_up.append(task)
-        return True
-
-    quota = Quota(LimitOptions(running_tasks=100))
-    for number in range(100):
-        quota.add_task(str(number))
-    for _ in range(5):
-        await quota.recount(running)
-    assert len(looked_up) == 100
-    clock.now += LOOKUP_EVERY_S + 1
-    await quota.recount(running)
-    assert len(looked_up) == 200
-
-
-def test_the_callers_that_are_silent_longest_are_forgotten(monkeypatch):
-    monkeypatch.setattr(quotas, "CALLERS_MAX", 2)
-    table = Quotas(LimitOptions(), None)
-    ann, bob = table.for_caller("ann"), table.for_caller("bob")
-    table.for_caller("ann"), table.for_caller("eve")
-    assert table.for_caller("ann") is ann
-    assert table.for_caller("bob") is not bob

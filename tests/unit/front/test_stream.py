@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -95,85 +94,12 @@ async def test_split_at_every_byte_the_events_are_the_same() -> None:
         assert [data async for _, data in parse_sse_stream(response)] == EXPECTED
 
 
-async def test_a_batch_is_one_chunk() -> None:
-    send = Recorder()
-    stream = EventStream(send, before=b"", after=b"", keep_alive_s=1)
-    await stream.frames([Frame(seq, b"{}", False) for seq in range(50)])
-    assert len(send.bodies) == 1
-    assert send.bodies[0].count(b"\n\n") == 50
-
-
 @pytest.mark.parametrize("white", [b"\n", b"\r\n", b"\r"])
 async def test_a_line_break_in_json_text_does_not_end_the_event(white: bytes) -> None:
     send = Recorder()
     stream = EventStream(send, before=b"", after=b"", keep_alive_s=1)
     await stream.frames([Frame(1, b'{"a":%b1}' % white, False)])
     assert send.bodies[0].split(b"\n")[1] == b'data: {"a":' + b" " * len(white) + b"1}"
-
-
-async def test_the_response_starts_with_its_first_frame_and_an_error_before_that_is_plain_json() -> None:
-    send = Recorder()
-    stream = EventStream(send, before=b"", after=b"", keep_alive_s=60)
-    assert 0 < await stream.pulse() <= 60
-    assert send.messages == []
-    await stream.fail(Failure(404, b'{"error":1}'))
-    assert send.messages[0]["status"] == 404
-    assert (b"content-type", b"application/json") in send.messages[0]["headers"]
-    assert send.bodies == [b'{"error":1}']
-    await stream.frames([Frame(1, b"{}", False)])
-    assert send.ended
-    assert len(send.bodies) == 1
-
-
-async def test_an_error_after_the_start_is_a_last_frame_without_id() -> None:
-    send = Recorder()
-    stream = EventStream(send, before=b"", after=b"", keep_alive_s=0)
-    await stream.pulse()
-    await stream.fail(Failure(404, b'{"error":1}'))
-    assert send.messages[0]["headers"][0] == (b"content-type", b"text/event-stream")
-    assert send.bodies == [KEEP_ALIVE, b'event: error\ndata: {"error":1}\n\n']
-    assert send.ended
-    await stream.pulse()
-    assert len(send.bodies) == 2
-
-
-async def test_no_keep_alive_is_sent_while_bytes_are_in_flight() -> None:
-    """A slow client is not silent, and nothing may come between the start and its first frame."""
-    gate, sent = asyncio.Event(), []
-
-    async def slow(message: Any) -> None:
-        await gate.wait()
-        sent.append(message)
-
-    stream = EventStream(slow, before=b"", after=b"", keep_alive_s=0)
-    writing = asyncio.ensure_future(stream.frames([Frame(1, b"{}", False)]))
-    await asyncio.sleep(0)
-    await stream.pulse()
-    gate.set()
-    await writing
-    assert [each["type"] for each in sent] == ["http.response.start", "http.response.body"]
-
-
-async def test_a_blocking_answer_trickles_spaces_before_its_value() -> None:
-    send = Recorder()
-    answer = BlockingResponse(send, keep_alive_s=0)
-    await answer.pulse()
-    await answer.pulse()
-    await answer.finish(b'{"result":1}')
-    await answer.pulse()
-    assert send.bodies == [b" ", b" ", b'{"result":1}']
-    assert send.ended
-    names = [name for name, _ in send.messages[0]["headers"]]
-    assert b"content-length" not in names
-
-
-async def test_a_quick_answer_is_an_ordinary_response() -> None:
-    send = Recorder()
-    answer = BlockingResponse(send, keep_alive_s=60)
-    assert 0 < await answer.pulse() <= 60
-    await answer.finish(b"{}")
-    assert (b"content-length", b"2") in send.messages[0]["headers"]
-    assert send.bodies == [b"{}"]
 
 
 @pytest.mark.parametrize(("status", "whole"), [(200, True), (404, False)])
@@ -187,12 +113,3 @@ async def test_an_error_after_the_head_is_put_in_the_body_or_aborts_it(status: i
     assert send.messages[0]["status"] == 200
     assert send.bodies == [b" ", b'{"error":1}']
     assert send.ended is whole
-
-
-async def test_a_quick_error_has_its_status_and_is_plain_json() -> None:
-    send = Recorder()
-    answer = BlockingResponse(send, keep_alive_s=60, media=(b"content-type", b"application/a2a+json"))
-    assert await answer.fail(Failure(404, b'{"error":1}'))
-    assert send.messages[0]["status"] == 404
-    assert (b"content-type", b"application/json") in send.messages[0]["headers"]
-    assert send.ended

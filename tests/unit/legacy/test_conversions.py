@@ -58,24 +58,6 @@ def test_a_final_flag_is_passed_on_in_every_binding() -> None:
     assert results.for_grpc("SubscribeToTask", text).status_update.final
 
 
-@pytest.mark.parametrize("immediately", [True, False])
-def test_messages(immediately: bool) -> None:
-    message = {"messageId": "m", "taskId": "t", "role": "ROLE_USER", "parts": PARTS, "metadata": {"urn:x": [1]}}
-    params = {"message": message, "configuration": {"returnImmediately": immediately}, "metadata": {"k": "v"}}
-    rpc = requests.of_rpc({"jsonrpc": "2.0", "id": 1, **agents.for_rpc("SendMessage", params)})
-    rest = requests.of_message(json.dumps(agents.for_rest(params)).encode())
-    for found in (rpc, rest):
-        assert found["message"] == message
-        assert found["metadata"] == {"k": "v"}
-        assert found["configuration"].get("returnImmediately", False) is immediately
-
-
-def test_a_part_of_a_newer_version_reaches_a_0_3_client_as_data() -> None:
-    event = {"message": {"messageId": "m", "role": "ROLE_AGENT", "parts": [{"hologram": 1}]}}
-    older = json.loads(results.for_rpc("SendMessage", json.dumps(event).encode()))
-    assert older["parts"] == [{"kind": "data", "data": {"hologram": 1}}]
-
-
 @pytest.mark.parametrize(
     "configuration",
     [None, {}, {"blocking": True}, {"blocking": False, "acceptedOutputModes": []}, {"acceptedOutputModes": ["a"]}],

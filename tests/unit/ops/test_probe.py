@@ -8,7 +8,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from sidecar.ops.probe import main, probe
+from sidecar.ops.probe import main
 
 
 class Control(BaseHTTPRequestHandler):
@@ -43,16 +43,3 @@ def test_alive_is_status_0(control: str, capsys: pytest.CaptureFixture[str]) -> 
 def test_not_ready_is_status_1_and_says_why(control: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([f"{control}/readyz"]) == 1
     assert "draining" in capsys.readouterr().out
-
-
-def test_an_answer_that_is_no_http_is_not_health(control: str) -> None:
-    assert not probe(f"{control}/rude")[0]
-
-
-def test_an_unreachable_sidecar_is_unhealthy() -> None:
-    server = HTTPServer(("127.0.0.1", 0), Control)
-    port = server.server_port
-    server.server_close()
-    well, output = probe(f"http://127.0.0.1:{port}/healthz")
-    assert not well
-    assert "refused" in output

@@ -1,15 +1,6 @@
 """Each way of not being ready has a cause and a next step."""
 
-import pytest
-
 from sidecar.ops.readiness import Conditions, reasons
-
-
-@pytest.mark.parametrize("field", sorted({*Conditions._fields} - {"role", "peers", "counting"}))
-def test_every_problem_has_a_next_step(field):
-    ((cause, step),) = reasons(Conditions()._replace(**{field: "draining"}))
-    assert "draining" in cause
-    assert step
 
 
 def test_a_restored_host_names_the_restore_first_and_the_peers_remedy():

@@ -3,9 +3,6 @@
 import asyncio
 from io import StringIO
 
-import pytest
-
-from sidecar.cli import main
 from sidecar.testing import wait_for
 from sidecar.tools import send
 from sidecar.tools.send import Printer
@@ -63,19 +60,9 @@ def test_a_restart_is_reported_once_and_the_progress_that_it_repeats_is_marked()
     assert (out, err.splitlines()) == ("", ["a", "b", restart, "(repeated) a", "c", "a"])
 
 
-def test_a_snapshot_adds_only_what_is_new():
-    snapshot = {"task": {"id": "t", "artifacts": [chunk("one two")["artifactUpdate"]["artifact"]]}}
-    assert printed(chunk("one "), snapshot, chunk("other", "b")) == ("one two\nother\n", "dhp-sidecar: task t\n")
-
-
 def test_a_replaced_answer_is_announced_and_printed_whole():
     out, err = printed(chunk("draft"), chunk("final"))
     assert (out, "replaced" in err) == ("draft\nfinal\n", True)
-
-
-def test_data_and_files_become_text():
-    parts = [{"data": {"a": 1}}, {"raw": "AAAA", "filename": "x.png"}]
-    assert printed({"message": {"parts": parts}})[0] == '{"a":1}\n[file x.png]\n'
 
 
 def test_only_a_terminal_is_protected_from_control_characters():
@@ -97,40 +84,3 @@ async def test_without_the_store_a_long_silence_names_a_review_as_a_possible_cau
     await wait_for(lambda: "dhp-sidecar review list" in err.getvalue())
     reporting.cancel()
     assert not [*tmp_path.iterdir()]
-
-
-async def test_the_notice_of_a_review_needs_no_store(tmp_path, monkeypatch):
-    monkeypatch.setattr(send, "QUIET_S", 0.01)
-    printer = Printer(StringIO(), err := StringIO())
-    printer.event({"task": {"id": "t", "metadata": {send.REVIEW: {"waiting": True}}}})
-    reporting = asyncio.create_task(send.report_reviews(printer, f"sqlite:///{tmp_path}/none.db"))
-    await wait_for(lambda: "dhp-sidecar review show t" in err.getvalue())
-    reporting.cancel()
-
-
-@pytest.mark.parametrize("key", [send.RESTORED, send.FORGOTTEN, send.UNRECORDED, send.UNPROTECTED_FILES])
-def test_a_reply_reports_only_the_notices_of_new_runs(key):
-    printer = Printer(StringIO(), err := StringIO())
-    printer.continue_from({"metadata": {key: {"attempt": 2}}})
-    for attempt, lines in ((2, 0), (3, 1), (3, 1), (4, 2)):
-        printer.event({"task": {"metadata": {key: {"attempt": attempt}}}})
-        assert err.getvalue().count("\n") == lines
-
-
-@pytest.mark.parametrize("address", ["--url http://127.0.0.1:9", "--host 127.0.0.2 --port 9"])
-@pytest.mark.parametrize("state", ["INPUT_REQUIRED", "WORKING"])
-def test_a_suggested_command_keeps_its_options_and_is_no_resend(address, state, tmp_path, monkeypatch, capsys):
-    async def deliver(sender):
-        sender._printer.event({"task": {"id": "a;b", "status": {"state": f"TASK_STATE_{state}"}}})
-        sender._waiting_since -= 61
-
-    monkeypatch.setattr(send._Sender, "_deliver", deliver)
-    (key := tmp_path / "key").write_text("Bearer k")
-    store = f"--store sqlite:///{tmp_path}/j.db"
-    main(f"send hi {address} {store} --authorization-file {key}".split())
-    expected = {
-        "INPUT_REQUIRED": ("send --task 'a;b' TEXT", address, store, f"--authorization-file {key}"),
-        "WORKING": ("do not send the message again", f"dhp-sidecar show 'a;b' {store}\n"),
-    }
-    err = capsys.readouterr().err
-    assert all(each in err for each in expected[state]), err

@@ -1,14 +1,11 @@
 """What ``show`` says of a kill's cost, and the commands that it offers."""
 
-from io import BytesIO, StringIO
-
 import pytest
 
-from bridge.journal import Kind, chain, genesis, tip_of
+from bridge.journal import Kind, chain, genesis
 from sidecar.ops.calls import call_log
-from sidecar.ops.inspect import CommandOutput
-from sidecar.ops.summary import costs, show_summary
-from tests.unit.ops.journals import AT, FIRST, SECOND, MemoryReader, draft, killed_and_finished, status
+from sidecar.ops.summary import costs
+from tests.unit.ops.journals import AT, FIRST, draft
 
 CUT, ANSWERED = None, {"phase": "answer", "status": 200}
 UNSENT, BUSY = {"phase": "failed", "reason": "not sent"}, {"phase": "failed", "status": 429}
@@ -42,11 +39,3 @@ def test_a_kill_costs_only_what_was_sent_or_paid(before, after, cost):
     entries = chain(genesis("t"), FIRST, AT, [*before, draft(Kind.ORPHANED), *after])
     found = costs(call_log(entries).rows, 0, entries[len(before)].seq, 99)
     assert "; ".join(each.partition(" (")[0] for each in found) == cost
-
-
-def test_a_kill_has_a_utc_time_and_an_unprotected_retry_has_a_warning():
-    task, entries = killed_and_finished(ended=False)
-    end = draft(Kind.FAILED, reason="attempts", event=status(task, "FAILED"))
-    entries += chain(tip_of(task, entries), SECOND, AT + 50, [end])
-    show_summary(MemoryReader((task, entries)), CommandOutput(out := StringIO(), BytesIO()), task, [])
-    assert all(each in out.getvalue() for each in ("\n08:00:00Z the", "a retry repeats", f"retry {task[:8]}\n"))

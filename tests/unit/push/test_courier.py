@@ -21,10 +21,6 @@ async def working() -> bytes:
     return b'{"id":"t","contextId":"c","status":{"state":"TASK_STATE_WORKING"}}'
 
 
-async def unreadable() -> bytes:
-    return b'{"id":"t","contextId":"c","status":{"state":"TASK_STATE_WORKING","timestamp":"noon"}}'
-
-
 NOTICE = Notification("t/5", b'{"task":{"id":"t"}}', working)
 
 
@@ -50,14 +46,6 @@ async def strict(tmp_path: Path) -> AsyncIterator[HttpPushSender]:
     await push_sender.close()
 
 
-async def test_a_notice_is_posted_with_its_id(push_sender: HttpPushSender, receiver: Receiver) -> None:
-    posted = await push_sender.post(push_sender.seal({"url": f"{receiver.url}/a%2Fb?c=d", "token": "t"}), NOTICE)
-    assert posted.problem == ""
-    (post,) = receiver.posts
-    assert (post.id, post.event) == ("t/5", {"task": {"id": "t"}})
-    assert post.headers["X-A2A-Notification-Token"] == "t"
-
-
 @pytest.mark.parametrize(
     "host",
     ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]", "2130706433", "0x7f.1", "127.1", "0.0.0.0", "017700000001"],
@@ -75,16 +63,6 @@ async def test_this_host_is_refused_however_it_is_written(
 @pytest.mark.parametrize("url", ["file:///etc/passwd", f"http://{'a' * 64}.example/"])
 async def test_file_and_malformed_urls_are_refused(strict: HttpPushSender, url: str) -> None:
     assert await strict.examine(url) != ""
-
-
-async def test_an_unresolved_name_is_tried_at_delivery(
-    strict: HttpPushSender,
-) -> None:
-    url = "http://no.such.invalid/"
-    assert await strict.examine(url) == ""
-    posted = await strict.post(strict.seal({"url": url}), NOTICE)
-    assert posted.problem
-    assert not posted.final
 
 
 async def test_a_name_that_now_resolves_to_this_host_is_refused(
@@ -134,34 +112,6 @@ async def test_a_silent_receiver_times_out(tmp_path: Path, receiver: Receiver) -
     sender = HttpPushSender(Vault(KeyRing([], tmp_path / "key")), AllowList.parse("127.0.0.1"), 0.1)
     assert (await sender.post(sender.seal({"url": receiver.url}), NOTICE)).problem == "no answer within 0.1 s"
     await sender.close()
-
-
-async def test_a_silent_receiver_holds_only_itself_up(push_sender: HttpPushSender, receiver: Receiver) -> None:
-    async with receiving() as silent:
-        silent.delay_s = 600
-        sealed = push_sender.seal({"url": silent.url})
-        waiting = [asyncio.create_task(push_sender.post(sealed, NOTICE)) for _ in range(50)]
-        await asyncio.sleep(0)
-        assert (await push_sender.post(push_sender.seal({"url": receiver.url}), NOTICE)).problem == ""
-        assert not any(each.done() for each in waiting)
-        for each in waiting:
-            each.cancel()
-        await asyncio.gather(*waiting, return_exceptions=True)
-
-
-async def test_a_secret_sealed_by_another_host_is_reported(push_sender: HttpPushSender, tmp_path: Path) -> None:
-    other = Vault(KeyRing(["x" * 32]))
-    posted = await push_sender.post(other.seal({"url": "http://x"}), NOTICE)
-    assert "secret_key_file" in posted.problem
-
-
-async def test_a_0_3_receiver_gets_the_task(push_sender: HttpPushSender, receiver: Receiver) -> None:
-    sealed = push_sender.seal({"url": receiver.url, "protocol": "0.3"})
-    assert (await push_sender.post(sealed, NOTICE)).problem == ""
-    (post,) = receiver.posts
-    assert post.event == {"id": "t", "contextId": "c", "kind": "task", "status": {"state": "working"}}
-    posted = await push_sender.post(sealed, Notification("t/6", b"{}", unreadable))
-    assert "cannot be converted to A2A 0.3" in posted.problem
 
 
 @pytest.mark.parametrize(

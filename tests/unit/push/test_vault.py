@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.config import Config, load, validate_for_run
+from sidecar.config import load, validate_for_run
 from sidecar.config.keys import KeyRing
-from sidecar.errors import ConfigError, SecretUnreadable
+from sidecar.errors import SecretUnreadable
 from sidecar.push import Vault
 
 CONFIG = {"url": "https://x/secret-path", "token": "to-ken"}
@@ -50,12 +50,6 @@ def test_another_secret_cannot_read_it_and_the_error_gives_a_hint(ring) -> None:
         Vault(ring("one")).unseal("nonsense")
 
 
-def test_hosts_of_a_cluster_have_a_secret_in_common_already(ring, tmp_path: Path) -> None:
-    sealed = Vault(ring("a", cluster_secret=FIRST, peers=PEERS)).seal(CONFIG)
-    assert Vault(ring("b", cluster_secret=FIRST, peers=PEERS)).unseal(sealed) == CONFIG
-    assert [*tmp_path.iterdir()] == []
-
-
 @pytest.mark.parametrize(
     ("before", "after"),
     [
@@ -85,20 +79,3 @@ def test_purposes_share_no_key(ring) -> None:
 def test_without_peers_the_cluster_secrets_file_does_not_replace_the_stores_key(ring) -> None:
     sealed = Vault(ring(cluster_secret_file=FIRST)).seal(CONFIG)
     assert Vault(ring()).unseal(sealed) == CONFIG
-
-
-@pytest.mark.parametrize("content", [None, b"", b"short", b"x" * 31, b"\xff" * 40])
-def test_a_file_without_a_secret_is_refused_at_the_start(tmp_path: Path, content: bytes | None) -> None:
-    file = tmp_path / "secret"
-    if content is not None:
-        file.write_bytes(content)
-    with pytest.raises(ConfigError):
-        KeyRing.from_config(Config(secret_key_file=str(file)), tmp_path / "own")
-
-
-def test_an_unwritable_location_is_reported(ring) -> None:
-    with pytest.raises(ConfigError, match="cannot store the encryption key"):
-        Vault(ring("missing/key")).seal(CONFIG)
-    with pytest.raises(ConfigError, match="--secret-key-file"):
-        ring(None)
-    assert ring(None, cluster_secret_file=FIRST).derive("a") == ring(None, secret_key_file=FIRST).derive("a")

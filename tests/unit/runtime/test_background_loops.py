@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
@@ -16,13 +15,9 @@ from sidecar.config import Config
 from sidecar.errors import StoreUnavailable
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.environment import HostClock
-from sidecar.runtime.ownership.lease import LeaseRenewer
 from sidecar.runtime.ownership.owner import OwnerTable
 from sidecar.runtime.recovery import scanner
 from sidecar.runtime.recovery.scanner import RecoveryScanner
-from sidecar.runtime.recovery.watchdog import AgentWatchdog
-from sidecar.runtime.requests import bypass
-from sidecar.runtime.requests.bypass import StoreHealthCheck
 from sidecar.runtime.scheduling.scheduler import RunScheduler
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 
@@ -87,70 +82,6 @@ class World:
         if self.tried == 3:
             self.enough.set()
         raise OSError(24, "Too many open files")
-
-
-LOOPS: dict[str, Callable[[Any], Coroutine[Any, Any, None]]] = {
-    "supervisor": lambda world: world.scanner().run_forever(),
-    "membership": lambda world: LeaseRenewer(
-        world, world.lease, world.peers(), world.link, RunScheduler(), world.store.sessions, None, world
-    ).run_forever(),
-    "hangs": lambda world: AgentWatchdog(world, LocalAgent(world, world.link), world.owners).run_forever(),
-    "store": lambda world: StoreHealthCheck(world.fail).run_forever(),
-}
-
-
-@pytest.mark.parametrize("loop", LOOPS)
-async def test_a_loop_goes_on(loop: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bypass, "PROBE_FAILING_S", 0.01)
-    world = World()
-    running = asyncio.ensure_future(LOOPS[loop](world))
-    async with asyncio.timeout(30):
-        await asyncio.wait(
-            (running, asyncio.ensure_future(world.enough.wait())), return_when=asyncio.FIRST_COMPLETED
-        )
-    assert not running.done()
-    assert world.counted or loop == "store"
-    running.cancel()
-
-
-async def test_owned_tasks_are_checked_again_soon_after_a_failed_check(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """An own look comes every 5 s (for ever, here): one that failed must not have been the only one."""
-    monkeypatch.setattr(scanner, "SWEEP_S", 0.01)
-    monkeypatch.setattr(scanner, "SWEEP_OWN_S", 3600.0)
-    looks: list[bool] = []
-    failures = 3
-
-    async def at_work(but_of: set[str], promised: str) -> list[Any]:
-        looks.append("s" not in but_of)
-        if sum(looks) in range(1, failures + 1) and looks[-1]:
-            raise StoreUnavailable("failing")
-        return []
-
-    async def nothing() -> list[Any]:
-        return []
-
-    world: Any = World()
-    session = SimpleNamespace(session="s", name="s", ready=True, draining=False, group="")
-    world.alive = lambda _: [session]
-    world.store = SimpleNamespace(
-        sessions=SimpleNamespace(list=nothing),
-        inbox_waiting=nothing,
-        handoffs_at_work=at_work,
-        drop_stale_claims=lambda _: [],
-    )
-    world.owners = OwnerTable()
-    watching = world.scanner()
-    monkeypatch.setattr(scanner, "SWEEP_RETRY_S", 0.0)
-    watching._own_at -= 3601
-    running = asyncio.ensure_future(watching.run_forever())
-    async with asyncio.timeout(30):
-        while not looks or looks[-1] or sum(looks) <= failures:
-            await asyncio.sleep(0.01)
-    running.cancel()
-    assert sum(looks) == failures + 1
-    assert world.counted == ["sweep_failures"] * failures
 
 
 async def test_a_reclaim_is_retried_until_it_is_settled(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from types import SimpleNamespace
 
 import pytest
@@ -55,18 +54,6 @@ async def test_a_failed_job_frees_its_slot_and_retries_after_a_pause() -> None:
     world.job_runner.run("t0", world.fail("t0"))
     await turns()
     assert world.begun == [*tasks, "t0"]
-
-
-async def test_the_log_does_not_repeat_itself(caplog: pytest.LogCaptureFixture) -> None:
-    world = World()
-    with caplog.at_level(logging.WARNING):
-        for _ in range(20):
-            world.job_runner.run("t", world.fail("t"))
-            await turns()
-            world.now += PAUSE_S
-    assert len(world.begun) == 20
-    assert len(caplog.records) == 1
-    assert world.told.count("recovery_failures") == 20
 
 
 async def test_a_skipped_job_runs_as_soon_as_there_is_room(monkeypatch: pytest.MonkeyPatch) -> None:

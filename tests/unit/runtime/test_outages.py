@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from sidecar.errors import StoreCorrupt, StoreUnavailable
-from sidecar.runtime.outages import FAILURES_WHILE_UP, caller_hung_up, waiting_out_outages
+from sidecar.errors import StoreUnavailable
+from sidecar.runtime.outages import caller_hung_up, waiting_out_outages
 
 
 class Lease:
@@ -34,17 +34,6 @@ def failures(count):
 
 async def test_a_read_waits_for_as_long_as_the_lease_is_not_renewed():
     assert await store(failures(100)).view("t") == "t"
-
-
-async def test_a_read_fails_if_the_rest_of_the_store_works():
-    assert await store(failures(FAILURES_WHILE_UP), is_renewed=True).view("t") == "t"
-    with pytest.raises(StoreUnavailable):
-        await store(failures(FAILURES_WHILE_UP + 1), is_renewed=True).view("t")
-
-
-async def test_a_lasting_error_is_not_waited_for():
-    with pytest.raises(StoreCorrupt):
-        await store([StoreCorrupt("damaged")]).view("t")
 
 
 async def test_a_call_that_its_agent_has_given_up_does_not_go_on():

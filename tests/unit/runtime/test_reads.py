@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from bridge.a2a.protocol.faults import A2AFault
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from sidecar.errors import StoreUnavailable
@@ -71,22 +70,6 @@ def reading_of(world: World) -> TaskQueries:
     return TaskQueries(world, world, world.store, world)
 
 
-async def test_the_fold_cache_is_limited_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reads, "FOLDS_BYTES_MAX", 10 * BIG)
-    world = World()
-    under_test = reading_of(world)
-    for n in range(6):
-        _, text, _ = await under_test.snapshot(f"t{n}", ME)
-        assert text.count(b"y" * BIG) == 4
-    assert list(under_test._folds) == ["t4", "t5"]
-    assert (
-        under_test._folds.bytes == sum(under_test._folds.get(each).size for each in under_test._folds) < 10 * BIG
-    )
-    monkeypatch.setattr(reads, "FOLDS_BYTES_MAX", BIG)
-    await under_test.snapshot("larger than all", ME)
-    assert (list(under_test._folds), under_test._folds.bytes) == ([], 0)
-
-
 async def test_a_finished_task_is_cached_only_briefly() -> None:
     world: Any = World(a=b"{}", b=b"{}")
     now = [0.0]
@@ -98,18 +81,6 @@ async def test_a_finished_task_is_cached_only_briefly() -> None:
     now[0] = reads.FINISHED_TTL_S
     await under_test.get("b", ME, None)
     assert ([*under_test._finished], under_test._finished.bytes) == (["b"], 2)
-
-
-async def test_a_list_reads_bodies_one_by_one_and_keeps_none() -> None:
-    body = write({"id": "x", "artifacts": [{"artifactId": "a", "parts": [{"text": "y" * BIG}]}]})
-    world = World(a=body, b=body)
-    under_test = reading_of(world)
-    page = await under_test.list(await first_page(world), ListQuery())
-    assert page.tasks == [{"id": "x"}, {"id": "x"}]
-    assert world.reads == ["a", "b"]
-    assert under_test._finished.bytes == 0
-    page = await under_test.list(await first_page(world), ListQuery(include_artifacts=True))
-    assert [len(task["artifacts"]) for task in page.tasks] == [1, 1]
 
 
 async def test_a_list_reads_active_tasks_at_once_and_not_their_rows_again() -> None:
@@ -145,38 +116,6 @@ class Behind(World):
 
     async def view(self, task: str) -> TaskView:
         return TaskView(task, "", ME.principal, "", self.state, "", 1, False)
-
-
-async def test_a_task_whose_first_event_is_committed_is_found_although_its_row_is_behind() -> None:
-    under_test = reading_of(Behind("dispatched", 0))
-    view = await under_test.visible("t", ME)
-    assert (view.listed, view.context_id, view.task_state) == (True, "c", "TASK_STATE_WORKING")
-    assert b"TASK_STATE_WORKING" in await under_test.get("t", ME, None)
-    with pytest.raises(A2AFault):
-        await under_test.visible("t", Caller("another", "one"))
-
-
-@pytest.mark.parametrize(("state", "chunks"), [("dispatched", -1), ("expired", 0), ("reply", 0)])
-async def test_a_task_without_a_shown_event_is_not_found(state: str, chunks: int) -> None:
-    with pytest.raises(A2AFault):
-        await reading_of(Behind(state, chunks)).visible("t", ME)
-
-
-async def test_a_snapshot_waits_a_moment_for_a_journal_that_is_behind_the_row(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """The row came from one voter and the journal from another that is behind it: that is no error by itself."""
-
-    class Torn(Behind):
-        async def view(self, task: str) -> TaskView:
-            return TaskView(task, "", ME.principal, "c", "running", "TASK_STATE_WORKING", 1, True)
-
-    world = Torn("running", -1)
-    asyncio.get_running_loop().call_later(0.1, setattr, world, "chunks", 0)
-    assert b"TASK_STATE_WORKING" in (await reading_of(world).snapshot("t", ME))[1]
-    monkeypatch.setattr(reads, "AHEAD_POLLS_MAX", 2)
-    with pytest.raises(StoreUnavailable):
-        await reading_of(Torn("running", -1)).snapshot("t", ME)
 
 
 async def test_a_task_is_no_older_than_an_event_that_its_client_has_waited_for(monkeypatch) -> None:

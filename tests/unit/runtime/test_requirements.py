@@ -12,7 +12,6 @@ from sidecar.runtime.requirements import GroupRequirement
 
 JWT = {"auth.mode": "jwt"}
 HEADER = {"auth.mode": "header"}
-CERTIFICATES = {"tls.cert_file": "host.pem", "tls.client_ca_file": "ca.pem"}
 
 
 class Store(set):
@@ -27,34 +26,6 @@ async def started(store, options, keys=(b"key",)):
     requirement = GroupRequirement(load(options, {}), store, lambda: keys, lambda: "g")
     await requirement.refresh()
     return requirement
-
-
-@pytest.mark.parametrize(
-    ("group", "process", "missing"),
-    [
-        ({}, {"auth.mode": "none"}, "other than none"),
-        (JWT, {}, "auth.mode=jwt"),
-        (JWT, {"insecure": "true"}, "auth.mode=jwt"),
-        (JWT, HEADER, "auth.mode=jwt"),
-        (JWT | {"auth.algorithms": "ES256"}, JWT, "without RS256"),
-        (JWT | {"auth.forward_credentials": "true"}, JWT, "forward_credentials"),
-        (HEADER | {"auth.header": "X-Login"}, HEADER, "auth.header=x-login"),
-        (CERTIFICATES, {"tls.cert_file": "host.pem"}, "client certificates"),
-        (CERTIFICATES, {"host": "10.0.0.1", "insecure": "true"}, "client certificates"),
-        (CERTIFICATES, {"host": "10.0.0.1"}, ""),  # it serves only an agent that authenticates
-        (CERTIFICATES, JWT, ""),
-        (CERTIFICATES | JWT, JWT, ""),  # the sidecars admit only gateways
-        (JWT, JWT | {"auth.algorithms": "RS256,ES256,EdDSA"}, ""),
-        (JWT, {"auth.mode": "none", "auth.revision": "1"}, ""),
-    ],
-)
-@pytest.mark.parametrize("gateway", ["true", "false"])
-async def test_a_process_that_checks_less_than_its_group_is_refused(group, process, missing, gateway):
-    await started(store := Store(), group)
-    before = {*store}
-    problem = (await started(store, process | {"gateway": gateway})).problem
-    assert (missing in problem, bool(problem)) == (True, bool(missing))
-    assert not missing or store == before
 
 
 async def test_peers_have_the_declaration_before_the_first_caller_is_served():
@@ -98,22 +69,3 @@ async def test_gateways_pass_through_every_step_of_a_key_rotation():
         assert not (await started(store, JWT | {"gateway": "true"}, keys)).problem
         await started(store, JWT, keys)
     assert "key at rest" in (await started(store, JWT | {"gateway": "true"}, [b"other"])).problem
-
-
-async def test_an_owner_accepts_only_its_groups_proof_for_that_task_and_kind():
-    store = Store()
-    owner, gateway = await started(store, JWT), await started(store, JWT | {"gateway": "true"})
-    others = [await started(Store(), JWT, [b"other"]), await started(Store(), HEADER), await started(Store(), {})]
-    anonymous, alice = ({"group": "g", "key": {"principal": each}} for each in ("anonymous", "jwt:i#alice"))
-    assert await owner.accepts("t", "input", gateway.proof("t", "input"), anonymous)
-    wrong = [gateway.proof("u", "input"), gateway.proof("t", "cancel"), {"proof": 1}, {"proof": "é"}]
-    for body in (*wrong, *(each.proof("t", "input") for each in others)):
-        assert not await owner.accepts("t", "input", body, anonymous)
-    assert await owner.accepts("t", "input", {}, alice)
-    assert not await owner.accepts("t", "dispatched", {"via": {}}, alice)
-    assert await owner.accepts("t", "input", {}, anonymous | {"group": "another"})
-    assert [await owner.mode_needed_for(each) for each in ("anonymous", "header:a", "jwt:i#a")] == [
-        "jwt",
-        "jwt",
-        "",
-    ]

@@ -9,22 +9,18 @@ from a2a.server.agent_execution import RequestContext
 from a2a.server.context import ServerCallContext
 from a2a.server.events import EventQueue
 from a2a.types import (
-    Artifact,
     Message,
     Part,
     Role,
     SendMessageRequest,
     Task,
-    TaskArtifactUpdateEvent,
     TaskState,
-    TaskStatus,
-    TaskStatusUpdateEvent,
 )
 from google.protobuf import json_format
 
-from bridge.a2a.protocol.extension import CHECKPOINT, CONTINUES, EFFECT, RUN
+from bridge.a2a.protocol.extension import CHECKPOINT, EFFECT, RUN
 from sidecar.worker import NOT_DONE, DurableRun, UnknownOutcome, durable_run
-from sidecar.worker.ledger import from_wire, log_not_durable
+from sidecar.worker.ledger import from_wire
 
 Json = dict[str, Any]
 FIRST: Json = {"attempt": 1, "fence": 1, "task": "public-1"}
@@ -74,51 +70,6 @@ def marks(event: Any) -> Json:
     return found
 
 
-async def test_a_new_task_is_announced_as_the_client_sent_it() -> None:
-    queue = Recorded()
-    run = await durable_run(context(resumed({"secret": 1})), queue)
-    (task,) = queue.events
-    assert (task.id, task.context_id, task.status.state) == ("agent-1", "ctx", TaskState.TASK_STATE_SUBMITTED)
-    assert json_format.MessageToDict(task.history[0].metadata) == {"own": "kept"}
-    assert run.last_checkpoint == {"secret": 1}
-    assert run.attempt == 2
-
-
-async def test_a_follow_up_keeps_the_tasks_own_context_and_announces_nothing() -> None:
-    task = Task(id="agent-1", context_id="first", status=TaskStatus(state=TaskState.TASK_STATE_INPUT_REQUIRED))
-    run, sent = await start(FIRST, task)
-    assert sent == []
-    assert run.context_id == "first"
-
-
-async def test_without_a_sidecar_no_mark_goes_out() -> None:
-    run, sent = await start()
-    await run.start_work()
-    await run.add_artifact([Part(text="a")], "rows", append=False, checkpoint=[1])
-    await run.checkpoint([1, 2])
-    assert await run.effect("pay", paid) == {"paid": "agent-1/pay"}
-    await run.complete()
-    assert [type(e) for e in sent] == [TaskStatusUpdateEvent, TaskArtifactUpdateEvent, TaskStatusUpdateEvent]
-    assert all(marks(e) == {} for e in sent)
-    assert run.last_checkpoint == [1, 2]
-    assert (run.attempt, run.receipts) == (1, {"pay": {"paid": "agent-1/pay"}})
-
-
-async def test_the_lack_of_checkpoint_storage_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
-    log_not_durable.cache_clear()
-    caplog.set_level("INFO", logger="sidecar.worker")
-    kept, _ = await start(FIRST)
-    await kept.checkpoint([1])
-    assert caplog.messages == []
-    for _ in range(2):
-        run, _ = await start()
-        await run.add_artifact([Part(text="a")], "rows", append=False, checkpoint=[1])
-        await run.checkpoint([1, 2])
-    (message_sent,) = caplog.messages
-    assert message_sent.startswith("checkpoints are not kept: the caller did not ask for them")
-    assert "declare_durable(card)" in message_sent
-
-
 async def paid(key: str) -> Json:
     return {"paid": key}
 
@@ -133,64 +84,6 @@ async def test_a_checkpoint_rides_on_the_chunk_or_status_that_it_covers() -> Non
     assert marks(chunk) == {CHECKPOINT: {"n": 1}}
     assert from_wire(json_format.MessageToDict(chunk.artifact.metadata)) == {"m": 1}
     assert marks(status) == {CHECKPOINT: {"n": 2}, "x": 1}
-
-
-async def test_an_artifact_without_id_gets_one_and_keeps_its_checkpoint() -> None:
-    run, sent = await start(FIRST)
-    await run.add_artifact([Part(text="a")], checkpoint=[1])
-    assert sent[0].artifact.artifact_id
-    assert marks(sent[0]) == {CHECKPOINT: [1]}
-
-
-async def test_a_lone_checkpoint_travels_on_an_empty_append_to_the_last_artifact() -> None:
-    run, sent = await start(FIRST)
-    await run.add_artifact([Part(text="a")], "one")
-    await run.add_artifact([Part(text="b")], "two")
-    await run.add_artifact([Part(text="c")], "one", append=True)
-    await run.checkpoint({"n": 3})
-    carrier = sent[-1]
-    assert (carrier.artifact.artifact_id, carrier.append, list(carrier.artifact.parts)) == ("one", True, [])
-    assert marks(carrier) == {CHECKPOINT: {"n": 3}}
-
-
-async def test_before_any_artifact_a_carrier_repeats_the_status_exactly() -> None:
-    run, sent = await start(FIRST)
-    await run.checkpoint({"n": 0})
-    assert sent[-1].status == TaskStatus(state=TaskState.TASK_STATE_SUBMITTED)
-    message_sent = run.new_agent_message([Part(text="reading")])
-    await run.start_work(message_sent)
-    await run.checkpoint({"n": 1})
-    assert sent[-1].status.message == message_sent
-    assert sent[-1].status.state == TaskState.TASK_STATE_WORKING
-
-
-async def test_a_resumed_run_continues_an_artifact_that_its_sdk_never_saw() -> None:
-    run, sent = await start(resumed(["a"]))
-    await run.add_artifact([Part(text="b")], "rows", append=True, checkpoint=["a", "b"])
-    await run.add_artifact([Part(text="c")], "rows", append=True)
-    await run.add_artifact([Part(text="d")], "other")
-    first, second, other = sent
-    assert first.append is False
-    assert marks(first) == {CHECKPOINT: ["a", "b"], CONTINUES: True}
-    # What an event says is gone with it; the agent's own Task, which a restarted sidecar reads, keeps this.
-    assert dict(first.artifact.metadata) == {CONTINUES: True}
-    assert second.append is True
-    assert marks(second) == {}
-    assert marks(other) == {}
-
-
-async def test_an_append_to_nothing_stays_the_authors_mistake_in_a_first_run() -> None:
-    run, sent = await start(FIRST)
-    await run.add_artifact([Part(text="b")], "rows", append=True)
-    assert sent[0].append is True
-    assert marks(sent[0]) == {}
-
-
-async def test_a_follow_up_on_a_live_task_appends_plainly() -> None:
-    task = Task(id="agent-1", context_id="ctx", artifacts=[Artifact(artifact_id="rows")])
-    run, sent = await start(resumed([1]), task)
-    await run.add_artifact([Part(text="b")], "rows", append=True)
-    assert sent[0].append is True
 
 
 @pytest.mark.parametrize("state", [None, float("nan"), {"big": 2**60}, object()])

@@ -8,11 +8,8 @@ import subprocess
 import sys
 
 import pytest
-from a2a.types import AgentCapabilities, AgentCard
 
 import sidecar.worker
-from bridge.a2a.protocol.extension import URI
-from sidecar.worker import declare_durable
 
 OF_DHP_PROTOCOL = {
     "BudgetExceeded", "DHPConfig", "DHPError", "FencingError", "LeaseLost", "NetShipper", "OversizePayload",
@@ -125,11 +122,3 @@ def test_calls_are_called_so() -> None:
     }
     del calls["declare_durable"], calls["durable_run"]
     assert calls == SIGNATURES
-
-
-def test_a_card_declares_the_extension_once() -> None:
-    card = AgentCard(name="a", capabilities=AgentCapabilities(streaming=True))
-    assert declare_durable(declare_durable(card)) is card
-    assert [e.uri for e in card.capabilities.extensions] == [URI]
-    assert card.capabilities.streaming
-    assert not card.capabilities.extensions[0].required

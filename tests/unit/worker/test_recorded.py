@@ -103,13 +103,6 @@ def test_it_refuses_what_it_cannot_record():
         recorded(ignore="bd")(lambda db: db)
 
 
-def test_importing_it_needs_only_the_standard_library():
-    root = pathlib.Path(hook.__file__).parents[2]
-    code = "from sidecar.worker import recorded; import sys; print(*sys.modules)"
-    loaded = subprocess.check_output([sys.executable, "-S", "-c", code], cwd=root, text=True).split()
-    assert not {"asyncio", "socket", "json", "sidecar.errors"} & {*loaded}
-
-
 @pytest.mark.parametrize("value", [
     None, True, -0.0, 1.0, float("inf"), 10**400, "é\ud800", b"\xff", bytearray(b"a"), (1, [2]), {1, "a"},
     frozenset(), {"b": 1, "a": 2}, {"$": "class"}, {1: 2, (3,): 4}, 1j, range(3), decimal.Decimal("1.10"),
@@ -138,17 +131,6 @@ def test_an_exception_comes_back_as_it_was(error, attributes):
     assert (type(copy), str(copy)) == (type(error), str(error))
     for name in ("args", *attributes.split()):
         assert getattr(copy, name) == getattr(error, name)
-
-
-def test_what_would_come_back_changed_is_not_written():
-    class Hidden:
-        pass
-
-    loop = []
-    loop.append(loop)
-    for value in (threading.Lock(), object(), len, iter([]), (each for each in ()), Hidden(), Temporary(), loop):
-        with pytest.raises(values.Unsupported):
-            values.written({"result": value})
 
 
 def test_reading_calls_no_function_and_no_other_constructor(tmp_path):

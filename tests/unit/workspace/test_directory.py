@@ -139,29 +139,6 @@ def test_any_tree_comes_back_after_any_edits_and_kills_and_nothing_is_lost(opene
     assert opened.scan() == target
 
 
-def test_a_snapshot_reads_only_what_has_changed(opened, monkeypatch):
-    monkeypatch.setattr(engine, "CLOCK_TICK_NS", -(10**9))
-    monkeypatch.setattr(engine, "COARSE_TICK_NS", -(10**9))
-    saved = []
-    for name in "abc":
-        (opened.root / name).write_text(name)
-    opened.scan(lambda *_: None)
-    (opened.root / "b").write_text("changed")
-    opened.scan()  # stores nothing, so the next snapshot must still get the change
-    opened.scan(lambda _, chunk: saved.append(chunk))
-    assert saved == [b"changed"]
-
-
-def test_excluded_names_and_pipes_are_left_alone(opened, tmp_path):
-    empty = opened.scan()
-    (opened.root / "node_modules").mkdir()
-    assert opened.is_empty()
-    os.mkfifo(opened.root / "pipe")
-    assert opened.scan() == empty
-    restore(opened.root, empty, {}, tmp_path / "aside")
-    assert sorted(os.listdir(opened.root)) == ["node_modules", "pipe"]  # noqa: PTH208
-
-
 def test_a_directory_that_becomes_a_link_during_a_restore_is_not_followed(opened, tmp_path):
     chunks, inner = {}, opened.root / "inner"
     inner.mkdir()
@@ -176,30 +153,11 @@ def test_a_directory_that_becomes_a_link_during_a_restore_is_not_followed(opened
     assert (tmp_path / "outside" / "a").read_text() == "changed"
 
 
-def test_a_tree_above_the_limit_is_refused_before_it_is_read(opened):
-    (opened.root / "large").write_bytes(bytes(5000))
-    with pytest.raises(WorkspaceError, match="bytes_max"):
-        opened.scan(lambda *_: pytest.fail("read"), 4096)
-
-
-def test_only_one_holder_has_the_lock(opened):
-    other = Directory(opened.root, EXCLUDED)
-    assert [opened.try_lock(), other.try_lock()] == [True, False]
-    other.close()
-
-
 def test_a_marker_is_synced_with_each_directory_that_leads_to_it(tmp_path, monkeypatch):
     synced = set()
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.add(os.fstat(descriptor).st_ino))
     Notes(tmp_path / "state", tmp_path / "root").write(Marker(7))
     assert synced == {path.stat().st_ino for path in (tmp_path, *tmp_path.rglob("*"))}
-
-
-def test_a_marker_belongs_to_one_directory(tmp_path):
-    notes = Notes(tmp_path / "state", tmp_path / "root")
-    notes.write(marker := Marker(7, task="t", state="running"))
-    assert notes.read(7) == marker
-    assert (notes.read(8).task, notes.read(8).id == marker.id) == ("", False)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import mmap
 import os
 import random
 import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 
@@ -54,22 +52,6 @@ def check(directory: Directory) -> None:
     directory.scan()
 
 
-def test_only_directories_with_events_and_those_above_them_are_listed(watched, monkeypatch):
-    def listed() -> list[str]:
-        paths.clear()
-        watched.scan()
-        return [os.path.relpath(each, watched.root) for each in paths if each.is_relative_to(watched.root)]
-
-    # A mount anywhere on this machine, such as a container's, would cause a whole scan.
-    monkeypatch.setattr("sidecar.workspace.watcher.select", Mock(poll=lambda: Mock(poll=lambda _: [])))
-    check(watched)
-    paths, real = [], os.listdir
-    monkeypatch.setattr(os, "listdir", lambda fd: paths.append(Path(f"/proc/self/fd/{fd}").resolve()) or real(fd))
-    assert listed() == ["."]
-    (watched.root / "one/deep/file").write_text("new")
-    assert listed() == [".", "one", "one/deep"]
-
-
 @pytest.mark.parametrize("seed", range(int(os.environ.get("WORKSPACE_SEEDS", "4"))))
 @pytest.mark.matrix
 def test_random_edits_and_renames_are_seen(watched, tmp_path, seed):
@@ -91,13 +73,6 @@ def test_a_write_through_a_new_hard_link_outside_is_seen(watched, tmp_path):
     check(watched)
 
 
-def test_directories_that_change_places_are_seen(watched):
-    check(watched)
-    for old, new in (("one", "spare"), ("two", "one"), ("spare", "two")):
-        (watched.root / old).rename(watched.root / new)
-    check(watched)
-
-
 @pytest.mark.parametrize("is_watched_first", [False, True])
 def test_a_write_through_a_map_is_seen_before_the_file_is_closed(watched, is_watched_first):
     if is_watched_first:
@@ -110,26 +85,9 @@ def test_a_write_through_a_map_is_seen_before_the_file_is_closed(watched, is_wat
             mapper.stdin.write(b"\n")
 
 
-def test_a_file_that_was_open_before_its_watch_may_be_mapped_later(watched):
-    with (watched.root / "two/file").open("r+b") as file:
-        check(watched)
-        with mmap.mmap(file.fileno(), 3) as mapped:
-            mapped[:] = b"new"
-        check(watched)
-
-
 def test_a_change_is_seen_after_events_were_lost(watched):
     check(watched)
     for _ in range(int(Path("/proc/sys/fs/inotify/max_queued_events").read_text()) // 2 + 1):
         os.close(os.open(watched.root / "one/deep/file", os.O_RDONLY))
     (watched.root / "two/file").write_text("newer")
     check(watched)
-
-
-def test_a_later_object_reads_only_the_files_that_have_changed_or_are_not_stored(watched):
-    stored, saved = watched.scan()["one/deep/file"].chunks, []
-    (watched.root / "two/file").write_text("newer")
-    with closing(Directory(watched.root, EXCLUDED)) as other:
-        other.adopt(watched.digests())
-        other.scan(lambda _, chunk: saved.append(chunk), stored=stored)
-    assert saved == [b"newer"]

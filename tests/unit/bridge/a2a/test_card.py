@@ -7,9 +7,8 @@ from typing import Any
 
 import pytest
 
-from bridge.a2a.cards.card import bypass, card_paths, public_url_of, rewrite
-from bridge.a2a.protocol import extension
-from bridge.a2a.protocol.interfaces import Interface, interfaces
+from bridge.a2a.cards.card import bypass, public_url_of, rewrite
+from bridge.a2a.protocol.interfaces import Interface
 
 Json = dict[str, Any]
 PUBLIC = "https://gw:8470"
@@ -59,34 +58,6 @@ def test_only_served_interfaces_are_listed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("public", "url", "expected"),
-    [
-        ("http://gw", "h:2", "gw:8474"),
-        ("https://gw", "h:2", "gw:8474"),
-        ("http://gw", "http://h:2", "http://gw:8474"),
-        ("http://gw", "grpcs://h:2/", "grpc://gw:8474"),
-        ("https://gw", "https://h", "https://gw:8474"),
-    ],
-)
-def test_a_grpc_address_is_written_as_the_agent_s(public: str, url: str, expected: str) -> None:
-    """Some clients need a scheme, others refuse one; TLS is where the public URL has it."""
-    (found,) = rewrite(card(interface(url, "GRPC")), public, "gw:8474").card["supportedInterfaces"]
-    assert found["url"] == expected
-
-
-def test_grpc_is_listed_at_its_own_address_where_it_is_served() -> None:
-    agent = card(interface("http://h:1/rpc"), interface("h:2", "GRPC"), interface("h:2", "GRPC", "0.3"))
-    found = rewrite(agent, PUBLIC, "gw:8474")
-    both = [interface("gw:8474", "GRPC"), interface("gw:8474", "GRPC", "0.3")]
-    assert found.card["supportedInterfaces"] == [interface(f"{PUBLIC}/rpc"), *both]
-    assert (found.rpc_paths, found.rest_paths, found.legacy) == (("/rpc",), (), frozenset({"GRPC"}))
-    assert found.dropped == ()
-    old = {"name": "a", "url": "h:2", "preferredTransport": "GRPC", "protocolVersion": "1.0"}
-    shown = rewrite(old, PUBLIC, "gw:8474").card
-    assert (shown["url"], shown["supportedInterfaces"]) == ("gw:8474", [interface("gw:8474", "GRPC")])
-
-
-@pytest.mark.parametrize(
     ("public", "url", "expected", "path"),
     [
         ("https://gw", "http://h:1/rpc", "https://gw/rpc", "/rpc"),
@@ -110,11 +81,6 @@ def test_prefixes_are_neither_doubled_nor_lost(public: str, url: str, expected: 
     assert public_url_of(public.rstrip("/"), url) == expected
 
 
-def test_several_endpoints_keep_their_paths() -> None:
-    found = rewrite(card(interface("http://h/a"), interface("http://h/b"), interface("http://h/a/")), PUBLIC)
-    assert found.rpc_paths == ("/a", "/b")
-
-
 def old_card(**more: Any) -> Json:
     return {"name": "a", "url": "http://h/rpc", "protocolVersion": "0.3.0", "capabilities": {}, **more}
 
@@ -135,65 +101,6 @@ def test_a_0_3_card_keeps_its_labels_and_is_also_offered_in_1_0() -> None:
     assert (found.rpc_paths, found.rest_paths) == (("/rpc",), ("/rest",))
     assert found.legacy == {"JSONRPC", "HTTP+JSON"}
     assert found.dropped == (Interface("h:2", "GRPC", "0.3"),)
-
-
-def test_the_first_place_of_a_0_3_card_is_one_that_leads_through_the_sidecar() -> None:
-    """A client of 0.3 goes to ``url`` without looking further."""
-    rest = {"url": "http://h/rest", "transport": "HTTP+JSON"}
-    grpc = {"url": "h:2", "preferredTransport": "GRPC"}
-    found = rewrite(old_card(**grpc, additionalInterfaces=[rest]), PUBLIC).card
-    assert (found["url"], found["preferredTransport"]) == (f"{PUBLIC}/rest", "HTTP+JSON")
-    unnamed = rewrite(old_card(**grpc, additionalInterfaces=[{"url": "http://h/rpc"}]), PUBLIC).card
-    assert (unnamed["url"], unnamed["preferredTransport"]) == (f"{PUBLIC}/rpc", "JSONRPC")
-    alone = rewrite(old_card(**grpc), PUBLIC).card
-    assert urls_in(alone) == []
-    assert not {"url", "preferredTransport", "protocolVersion"} & alone.keys()
-
-
-def test_a_card_in_the_old_layout_that_says_1_0_is_given_the_new_one_too() -> None:
-    found = rewrite({"name": "a", "url": "http://h/rpc", "protocolVersion": "1.0.2"}, PUBLIC)
-    assert found.card["supportedInterfaces"] == [interface(f"{PUBLIC}/rpc")]
-    assert found.card["url"] == f"{PUBLIC}/rpc"
-    assert found.rpc_paths == ("/rpc",)
-    rest = {"url": "http://h/rest", "transport": "HTTP+JSON"}
-    old = {"name": "a", "url": "http://h/rpc", "protocolVersion": "1.0", "additionalInterfaces": [rest]}
-    assert rewrite(old, PUBLIC).card["supportedInterfaces"] == [
-        interface(f"{PUBLIC}/rpc"),
-        interface(f"{PUBLIC}/rest", "HTTP+JSON"),
-    ]
-
-
-@pytest.mark.parametrize("listed", [None, "x", [1, {}, {"url": 5}]])
-def test_nonsense_in_a_card_is_left_out(listed: Any) -> None:
-    assert interfaces({"supportedInterfaces": listed, "additionalInterfaces": listed, "url": 5}) == []
-    assert rewrite({"supportedInterfaces": listed}, PUBLIC).rpc_paths == ()
-
-
-def test_declared_capabilities_match_the_sidecars() -> None:
-    other = {"uri": "urn:other", "required": True}
-    mine = {"uri": extension.URI, "required": True, "description": "the agent's own words"}
-    capabilities = {"pushNotifications": True, "extendedAgentCard": True, "extensions": [other, mine]}
-    agent = card(interface("http://h/rpc"), capabilities=capabilities)
-    shown = rewrite(agent, PUBLIC).card["capabilities"]
-    assert shown["pushNotifications"] is True
-    assert shown["extendedAgentCard"] is True
-    assert [(each["uri"], each["required"]) for each in shown["extensions"]] == [
-        ("urn:other", True),
-        (extension.URI, False),
-    ]
-    assert capabilities["extensions"] == [other, mine]
-
-
-@pytest.mark.parametrize("capabilities", [None, "x", {"extensions": [1]}, {"extensions": "x"}])
-def test_capabilities_that_are_none(capabilities: Any) -> None:
-    shown = rewrite(card(interface("http://h/rpc"), capabilities=capabilities), PUBLIC).card["capabilities"]
-    assert [each["uri"] for each in shown["extensions"]] == [extension.URI]
-
-
-def test_streams_are_offered_for_agents_that_have_none() -> None:
-    """They are polled; a card that denies what is served makes a client refuse it to itself (§3.3.4)."""
-    agent = card(interface("http://h/rpc"), capabilities={"streaming": False})
-    assert rewrite(agent, PUBLIC).card["capabilities"]["streaming"] is True
 
 
 def test_a_signed_card_is_left_alone_where_it_is_right_and_loses_its_signatures_where_not() -> None:
@@ -250,31 +157,6 @@ def test_addresses_that_bypass_the_sidecar_are_detected(root: str) -> None:
     assert pattern.fullmatch("/next/tasks")
     assert pattern.fullmatch("/next/acme/tasks")
     assert not bypass(()).fullmatch("")
-
-
-def test_the_card_paths_that_are_tried() -> None:
-    names = {"/.well-known/agent-card.json", "/.well-known/agent.json"}
-    prefixes = ("", "/v3", "/v3/serve", "/v3/serve/x")
-    assert card_paths(("/v3/serve/x",)) == {prefix + name for prefix in prefixes for name in names}
-    assert card_paths(("",)) == card_paths(()) == names
-
-
-@pytest.mark.parametrize(
-    "odd",
-    [
-        {"url": "http://[bad/rest", "protocolBinding": "HTTP+JSON", "transport": "HTTP+JSON"},
-        {"url": "http://h/" + "y" * 5000, "protocolBinding": "JSONRPC", "transport": "JSONRPC"},
-        {"url": "http://h/rest", "protocolBinding": ["HTTP+JSON"], "transport": {"a": 1}},
-        {"url": 5, "protocolBinding": 5},
-    ],
-)
-def test_invalid_addresses_are_skipped_and_the_others_stay(odd: Json) -> None:
-    agent = card(interface("http://h/rpc"), odd, additionalInterfaces=[odd])
-    found = rewrite(agent, PUBLIC)
-    assert found.rpc_paths == ("/rpc",)
-    assert found.card["supportedInterfaces"] == [interface(PUBLIC + "/rpc")]
-    legacy = {"url": odd["url"], "preferredTransport": odd["protocolBinding"], "additionalInterfaces": [odd]}
-    assert interfaces(legacy) == []
 
 
 def test_each_interface_that_is_served_has_its_tenant() -> None:

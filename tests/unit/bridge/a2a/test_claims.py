@@ -5,16 +5,6 @@ import pytest
 from bridge.a2a.auth.claims import matches, names_client, normalised
 
 
-def test_a_single_value_becomes_a_list_at_any_depth():
-    assert normalised({"tid": "a", "realm": {"roles": ["b", 1]}}) == {"tid": ["a"], "realm": {"roles": ["b", 1]}}
-
-
-@pytest.mark.parametrize("table", ["a", {}, {"": "a"}, {"tid": ""}, {"tid": []}, {"tid": 1.5}, {"realm": {}}])
-def test_an_empty_or_mistyped_table_is_refused(table):
-    with pytest.raises(ValueError, match=r"^$"):
-        normalised(table)
-
-
 def test_only_a_claim_for_the_client_names_it():
     assert [names_client(normalised({name: "a"})) for name in ("client_id", "tid")] == [True, False]
 

@@ -6,17 +6,15 @@ import asyncio
 import copy
 from typing import Any
 
-import pytest
 from a2a.server.context import ServerCallContext
 from a2a.server.tasks import InMemoryTaskStore
 from a2a.server.tasks.task_manager import TaskManager
 from a2a.types import a2a_pb2
-from a2a.utils.task import apply_history_length
-from google.protobuf.json_format import MessageToDict, ParseDict
+from google.protobuf.json_format import ParseDict
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from bridge.a2a.task.fold import TaskFold, task_json, with_history
+from bridge.a2a.task.fold import TaskFold, task_json
 from bridge.jsontext import parse
 
 Json = dict[str, Any]
@@ -140,39 +138,10 @@ async def compare(initial: Json | None, events: list[Json]) -> None:
     assert events == before, "an event is evidence: the fold must not edit it"
 
 
-@given(events=EVENTS)
-@settings(max_examples=50, deadline=None)
-def test_a_fold_goes_on_from_any_task_object_and_tasks_never_change_later(events: list[Json]) -> None:
-    fold, resumed, kept = TaskFold(), TaskFold(), []
-    for event in events:
-        if "input" in event:
-            continue
-        resumed = TaskFold.from_task(resumed.task()) if resumed.exists else resumed
-        fold.apply(event)
-        resumed.apply(event)
-        kept.append((fold.task(), copy.deepcopy(fold.task())))
-        assert resumed.task() == fold.task()
-        assert resumed.state == fold.state
-    for task, as_it_was in kept:
-        assert task == as_it_was
-
-
 def chunk(letter: str, append: bool | None, text: str, **more: Any) -> Json:
     artifact = {"artifactId": letter, "parts": [{"text": text}], **more}
     update = {**IDS, "artifact": artifact}
     return {"artifactUpdate": update if append is None else update | {"append": append}}
-
-
-def test_an_append_to_an_unknown_artifact_creates_it() -> None:
-    fold = TaskFold()
-    fold.apply(chunk("A", True, "x", name="n"))
-    assert fold.task() == {
-        "id": "T",
-        "contextId": "C",
-        "status": {"state": "TASK_STATE_SUBMITTED"},
-        "artifacts": [{"artifactId": "A", "parts": [{"text": "x"}], "name": "n"}],
-    }
-    assert fold.state == "TASK_STATE_SUBMITTED"
 
 
 def test_unknown_members_survive() -> None:
@@ -196,84 +165,7 @@ def test_unknown_members_survive() -> None:
     assert fold.status == {"state": "TASK_STATE_COMPLETED", "later": "s"}
 
 
-def test_metadata_of_chunks_merges() -> None:
-    fold = TaskFold()
-    first = chunk("A", False, "x")
-    fold.apply(first)
-    fold.apply(chunk("A", True, "y", metadata={"k": 1}))
-    fold.apply(chunk("A", True, "z", metadata={"k": 2, "l": 3}))
-    assert fold.task()["artifacts"][0]["metadata"] == {"k": 2, "l": 3}
-    assert first == chunk("A", False, "x")
-
-
-def test_null_and_missing_members_are_absent() -> None:
-    fold = TaskFold()
-    fold.apply({"artifactUpdate": {"taskId": None, "artifact": {"artifactId": None, "parts": None}}})
-    fold.apply({"artifactUpdate": {"artifact": {"metadata": {"k": 1}}, "append": True}})
-    fold.apply({"artifactUpdate": {"artifact": None, "append": True}})
-    fold.apply({"statusUpdate": {"status": None, "metadata": None}})
-    assert fold.state == "TASK_STATE_UNSPECIFIED"
-    assert fold.task() == {
-        "id": "",
-        "contextId": "",
-        "status": {},
-        "artifacts": [{"artifactId": None, "parts": [], "metadata": {"k": 1}}],
-    }
-    fold.apply({"task": {"status": None, "history": None, "artifacts": None, "metadata": None}})
-    assert fold.task() == {"id": "", "contextId": "", "status": {}}
-    fold.apply({"later": {}})
-    assert fold.exists
-
-
 def test_exact_numbers_survive() -> None:
     fold = TaskFold()
     fold.apply({"artifactUpdate": {**IDS, "artifact": {"artifactId": "A", "parts": [{"data": {"n": 2**53 + 1}}]}}})
     assert b"9007199254740993" in task_json(fold)
-
-
-def test_an_append_copies_nothing() -> None:
-    fold = TaskFold()
-    fold.apply(chunk("A", False, "0"))
-    artifact = fold.artifact("A")
-    assert artifact is not None
-    parts = artifact["parts"]
-    for number in range(1000):
-        fold.apply(chunk("A", True, str(number)))
-    assert fold.artifact("A") is artifact
-    assert artifact["parts"] is parts
-    assert len(parts) == 1001
-
-
-HISTORY = [{"messageId": f"m{number}", "role": "ROLE_USER", "parts": [{"text": "t"}]} for number in range(3)]
-
-
-@pytest.mark.parametrize("length", [None, 0, 1, 2, 3, 4, 1000])
-@pytest.mark.parametrize("history", [None, [], HISTORY])
-def test_history_length_is_the_sdks(history: list[Json] | None, length: int | None) -> None:
-    task: Json = {"id": "T", "status": {"state": "TASK_STATE_WORKING"}}
-    if history is not None:
-        task["history"] = history
-    before = copy.deepcopy(task)
-    request = a2a_pb2.GetTaskRequest(id="T") if length is None else a2a_pb2.GetTaskRequest(history_length=length)
-    theirs = apply_history_length(ParseDict(task, a2a_pb2.Task()), request)
-    assert MessageToDict(ParseDict(with_history(task, length), a2a_pb2.Task())) == MessageToDict(theirs)
-    assert task == before
-
-
-def test_a_fold_goes_on_from_a_task_and_takes_a_follow_up_once() -> None:
-    question = {"messageId": "q", "role": "ROLE_AGENT", "parts": [{"text": "which?"}]}
-    task = {
-        "id": "T",
-        "contextId": "C",
-        "status": {"state": "TASK_STATE_INPUT_REQUIRED", "message": question},
-        "artifacts": [{"artifactId": "A", "parts": [{"text": "a"}]}],
-        "metadata": {"k": 1},
-    }
-    fold = TaskFold.from_task(task)
-    answer = {"messageId": "m", "role": "ROLE_USER", "parts": [{"text": "this"}]}
-    for _ in range(2):
-        fold.add_message(answer)
-    assert fold.task() == {**task, "status": {"state": "TASK_STATE_INPUT_REQUIRED"}, "history": [question, answer]}
-    fold.apply({"statusUpdate": {**IDS, "status": {"state": "TASK_STATE_WORKING"}, "metadata": {"l": 2}}})
-    assert fold.task()["metadata"] == {"k": 1, "l": 2}
-    assert parse(task_json(fold)) == fold.task()

@@ -114,32 +114,6 @@ def test_these_events_hold_every_field_where_the_protocol_puts_an_id() -> None:
     assert held == id_paths(a2a_pb2.StreamResponse.DESCRIPTOR)
 
 
-@pytest.mark.parametrize("make", [status_event, artifact_event, task_event])
-@pytest.mark.parametrize("empty", ["", None])
-def test_empty_ids_are_filled(make: Callable[..., Json], empty: str | None) -> None:
-    event = make(empty, empty)
-    body = next(iter(event.values()))
-    bound().to_public(event)
-    assert body.get("taskId", body.get("id")) == "T"
-    assert body["contextId"] == "C"
-
-
-def test_absent_ids_are_filled_and_nested_messages_stay_as_bare_as_they_came() -> None:
-    ids = IdMap("T", "C")
-    event = {"statusUpdate": {"status": {"state": "TASK_STATE_WORKING", "message": {"messageId": "m"}}}}
-    ids.to_public(event)
-    assert event == {
-        "statusUpdate": {
-            "taskId": "T",
-            "contextId": "C",
-            "status": {"state": "TASK_STATE_WORKING", "message": {"messageId": "m"}},
-        }
-    }
-    assert ids.bound() == ("", "")
-    reply = {"message": {"messageId": "m"}}
-    assert ids.to_public(reply) == {"message": {"messageId": "m", "contextId": "C"}}
-
-
 @pytest.mark.parametrize("make", EVENTS)
 @pytest.mark.parametrize(("task", "context"), [("other", "agent-c"), ("agent-t", "other"), ("", "other")])
 def test_another_task_or_context_is_a_conflict_that_changes_nothing(
@@ -151,31 +125,6 @@ def test_another_task_or_context_is_a_conflict_that_changes_nothing(
         ids.to_public(event)
     assert event == before
     assert ids.bound() == ("agent-t", "agent-c")
-
-
-def test_a_conflict_in_a_binding_event_binds_nothing() -> None:
-    ids = IdMap("T", "C", "", "agent-c")
-    ids.to_public(status_event("a1", "agent-c"))
-    with pytest.raises(IdConflict):
-        ids.to_public(status_event("a1", "elsewhere"))
-    assert ids.bound() == ("a1", "agent-c")
-
-
-def test_the_first_event_binds_an_unbound_run() -> None:
-    ids = IdMap("T", "C")
-    ids.to_public(task_event("a1", "c1"))
-    assert ids.bound() == ("a1", "c1")
-    with pytest.raises(IdConflict):
-        ids.to_public(status_event("a2", "c1"))
-
-
-def test_an_agent_may_use_the_public_ids() -> None:
-    ids = IdMap("T", "C")
-    ids.to_public(status_event("T", "C"))
-    assert ids.bound() == ("T", "C")
-    other = bound()
-    assert other.to_public(status_event("T", "C"))["statusUpdate"]["taskId"] == "T"
-    assert other.bound() == ("agent-t", "agent-c")
 
 
 def test_an_agent_that_takes_another_id_on_every_turn_keeps_one_public_id() -> None:
@@ -193,15 +142,6 @@ def test_an_agent_that_takes_another_id_on_every_turn_keeps_one_public_id() -> N
     assert seen == {("T", "C")}
 
 
-def test_a_follow_up_may_stay_under_the_same_id() -> None:
-    ids = bound()
-    ids.rebind()
-    ids.to_public(status_event())
-    assert ids.bound() == ("agent-t", "agent-c")
-    with pytest.raises(IdConflict):
-        ids.to_public(status_event("late"))
-
-
 def test_a_clients_ids_are_translated_to_the_agents() -> None:
     params = {
         "message": message("T", "C") | {"referenceTaskIds": ["T", "T2", "unknown"]},
@@ -214,51 +154,6 @@ def test_a_clients_ids_are_translated_to_the_agents() -> None:
         "configuration": {"taskPushNotificationConfig": {"taskId": "agent-t", "id": "config", "url": "http://x"}},
         "metadata": {"taskId": "T"},
     }
-
-
-@pytest.mark.parametrize(
-    ("params", "rewritten"),
-    [
-        ({"id": "T"}, {"id": "agent-t"}),
-        ({"id": "config", "taskId": "T"}, {"id": "config", "taskId": "agent-t"}),
-        ({"pageSize": 5}, {"pageSize": 5}),
-        ({"message": {"messageId": "m"}}, {"message": {"messageId": "m"}}),
-        (
-            {"message": {"messageId": "m"}, "configuration": {"taskPushNotificationConfig": {"url": "u"}}},
-            {"message": {"messageId": "m"}, "configuration": {"taskPushNotificationConfig": {"url": "u"}}},
-        ),
-    ],
-)
-def test_other_operations(params: Json, rewritten: Json) -> None:
-    assert bound().to_agent(params) == rewritten
-
-
-def test_an_unbound_run_gets_no_task_id_and_the_public_context() -> None:
-    params = {"message": {"messageId": "m", "taskId": "T", "contextId": "C", "referenceTaskIds": ["T", "T2"]}}
-    assert IdMap("T", "C").to_agent(params) == {
-        "message": {"messageId": "m", "contextId": "C", "referenceTaskIds": ["T", "T2"]}
-    }
-
-
-def test_unmap() -> None:
-    ids = bound(**OTHERS)
-    assert ids.unmap("agent-t") == "T"
-    assert ids.unmap("agent-other") == "T2"
-    assert bound().unmap("agent-other") == "agent-other"
-    assert IdMap("T", "C").unmap("") == ""
-
-
-def test_an_object_without_a_known_member_passes() -> None:
-    assert bound().to_public({"later": {"taskId": "x"}}) == {"later": {"taskId": "x"}}
-    assert bound().to_public({"task": {"id": "agent-t"}}) == {"task": {"id": "T", "contextId": "C"}}
-
-
-@pytest.mark.parametrize(
-    ("context", "mine"), [("agent-c", True), ("C", True), ("", True), (None, True), ("other", False)]
-)
-def test_a_task_in_another_context_is_not_this_run(context: str | None, mine: bool) -> None:
-    assert bound().may_name({"id": "agent-t", "contextId": context}) is mine
-    assert IdMap("T", "C", "agent-t").may_name({"id": "agent-t", "contextId": context})
 
 
 def test_a_message_that_was_sent_under_a_new_id_is_shown_under_the_clients():

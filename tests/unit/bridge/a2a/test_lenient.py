@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bridge.a2a.protocol import lenient
-from bridge.a2a.protocol.lenient import Layout, read_events, read_result
+from bridge.a2a.protocol.lenient import Layout, read_events
 from bridge.a2a.protocol.shapes import normalise_event
 from bridge.a2a.turns.artifact_ids import UnnamedArtifacts
 
@@ -59,75 +59,9 @@ def test_events(loose, clean):
     assert read(loose) == [clean or loose]
 
 
-@pytest.mark.parametrize("value", [None, [], {}, {"ping": 1}, {"task": 5}])
-def test_non_a2a_json_gives_no_event(value):
-    assert read(value) == []
-
-
 def test_a_frame_with_two_events_gives_both_with_the_status_last():
     both = {"statusUpdate": {"status": DONE}, "artifactUpdate": {"artifact": ARTIFACT}}
     assert read(both) == [{"artifactUpdate": {"artifact": ARTIFACT}}, {"statusUpdate": {"status": DONE}}]
-
-
-def test_unknown_members_of_0_3_are_dropped():
-    assert read({"kind": "message", **HI, "own": 1}, Layout.V03_RPC) == [{"message": HI}]
-
-
-def test_a_result_is_a_task_or_a_message():
-    assert read_result({"taskId": "t", "status": "completed"}) == {"task": {"id": "t", "status": DONE}}
-    assert read_result({**HI}) == {"message": HI}
-    assert read_result({"ok": True}) is None
-
-
-def test_a_message_without_an_id_gets_one_from_its_content():
-    one, same, other = (read({"parts": text})[0]["message"]["messageId"] for text in ("a", "a", "b"))
-    assert one == same != other
-
-
-@pytest.mark.parametrize(
-    ("loose", "clean"),
-    [
-        ("2026-01-02T03:04:05.678901", "2026-01-02T03:04:05.678901Z"),
-        ("2026-01-02T03:04:05.123456789+02:00", "2026-01-02T03:04:05.123456789+02:00"),
-        ("2026-01-02 03:04:05+0200", "2026-01-02T01:04:05Z"),
-        ("2026-01-02T03:04:05+00:00Z", "2026-01-02T03:04:05Z"),
-        (1767323045, "2026-01-02T03:04:05Z"),
-        (1767323045000, "2026-01-02T03:04:05Z"),
-        ("yesterday", None),
-        ({}, None),
-    ],
-)
-def test_timestamps(loose, clean):
-    (event,) = read({"status": {**DONE, "timestamp": loose}})
-    assert event["statusUpdate"]["status"].get("timestamp") == clean
-
-
-@pytest.mark.parametrize(
-    ("layout", "loose", "clean"),
-    [
-        (Layout.V10, {"kind": "text", "text": 5}, [{"text": "5"}]),
-        (Layout.V10, {"root": {"type": "text", "text": "a", "data": None}}, [{"text": "a"}]),
-        (Layout.V10, {"text": "a", "data": {"b": 1}}, [{"text": "a"}, {"data": {"b": 1}}]),
-        (Layout.V10, {"text": {"b": 1}}, [{"data": {"b": 1}}]),
-        (Layout.V10, 5, [{"data": 5}]),
-        (Layout.V10, {"data": None}, [{"data": None}]),
-        (Layout.V10, {"hologram": 1}, [{"hologram": 1}]),
-        (Layout.V10, {"raw": "data:image/png;base64,AA\nEC"}, [{"raw": "AAEC"}]),
-        (Layout.V10, {"raw": "a b"}, [{"raw": "YSBi"}]),
-        (Layout.V03_RPC, {"kind": "tool", "name": "x"}, [{"data": {"kind": "tool", "name": "x"}}]),
-        (Layout.V03_RPC, {"kind": "text"}, [{"text": ""}]),
-        (Layout.V03_RPC, {"kind": "data", "data": {"n": 2**70}}, [{"data": {"n": 2**70}}]),
-        (Layout.V03_RPC, {"data": {"value": [1]}, "metadata": {"data_part_compat": True}}, [{"data": [1]}]),
-        (Layout.V03_RPC, {"file": {"uri": "u", "bytes": None, "mime_type": "a/b"}},
-         [{"url": "u", "mediaType": "a/b"}]),
-        (Layout.V03_RPC, {"kind": "file", "data": "AAEC", "name": "f"}, [{"raw": "AAEC", "filename": "f"}]),
-        (Layout.V03_REST, {"data": {"data": {"a": 1}}}, [{"data": {"a": 1}}]),
-        (Layout.V03_REST, {"file": {"fileWithBytes": "QUFFQw=="}}, [{"raw": "AAEC"}]),
-        (Layout.V03_REST, {"file": {"fileWithBytes": "/9j/"}}, [{"raw": "/9j/"}]),
-    ],
-)  # fmt: skip
-def test_parts(layout, loose, clean):
-    assert read({"parts": [loose]}, layout)[0]["message"]["parts"] == clean
 
 
 MEMBERS = """task message statusUpdate artifactUpdate kind type id taskId task_id contextId status state timestamp

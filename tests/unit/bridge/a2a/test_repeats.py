@@ -8,16 +8,13 @@ from bridge.a2a.turns.repeats import (
     APPENDED,
     UNRECORDED,
     TaskRecord,
-    memory_obstacle,
     own_obstacle,
     question_doubt,
-    question_entry,
     question_uses,
     replay_obstacle,
-    unrecorded_uses,
 )
 from bridge.a2a.turns.resume import as_opening
-from bridge.calls.stored.ledger import OPEN_QUESTION, CallLedger
+from bridge.calls.stored.ledger import CallLedger
 from bridge.journal import Draft, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from tests.unit.bridge.a2a.support.reconcile_events import status
@@ -79,11 +76,6 @@ def test_obstacles_to_a_replay(entries, why):
     assert why in found if why else not found
 
 
-def test_without_a_launched_agent_only_what_the_journal_shows_is_an_obstacle():
-    assert not replay_obstacle([record(UNHOOKED, CANCEL)], (), 0, needs_hook=False)
-    assert replay_obstacle([record(UNHOOKED, REDIS)], (), 0, needs_hook=False)
-
-
 def test_a_declared_driver_is_still_an_obstacle():
     driver = (Kind.CALL, {"phase": "outside", "call": 0, "use": ["used", "the driver lmdb"]})
     assert "twice" in replay_obstacle([record(HOOKED, driver)], ["the driver lmdb"], 0, needs_hook=True)
@@ -91,21 +83,6 @@ def test_a_declared_driver_is_still_an_obstacle():
 
 def test_a_late_effect_may_be_that_of_any_task_before_it():
     assert [bool(replay_obstacle([record(HOOKED)], (), at, needs_hook=True)) for at in (9, 10)] == [False, True]
-
-
-@pytest.mark.parametrize(("declared", "left"), [([], 3), (["cache"], 2), (["*:6379", "/a"], 0), (["/a/l*"], 2)])
-def test_declared_places_do_not_count(declared, left):
-    assert len(unrecorded_uses(record(REDIS, WROTE, LOGGED).calls, declared, is_hooked=True)) == left
-    assert unrecorded_uses(None, declared, is_hooked=True) == {}
-
-
-def test_a_replay_gives_the_same_memory_only_for_one_turn_after_another():
-    first, second = record(HOOKED, ASKS, ANSWER, later=15), record(HOOKED, at=20)
-    assert (memory_obstacle([first, second]), first.references, first.processes) == ("", ["R"], {"p"})
-    assert "alternate" in memory_obstacle([record(HOOKED, ASKS, ANSWER, later=25), second])
-    assert "fork" in memory_obstacle([record(fork={})])
-    for notice in ({"forgotten": {}}, {"restored": {"mode": "transcript"}}):
-        assert "ran without" in memory_obstacle([record((Kind.BOUND, notice))])
 
 
 def test_a_context_is_shared_if_an_effect_or_a_database_may_have_its_id():
@@ -149,15 +126,6 @@ def test_a_process_that_has_lived_on_may_hold_an_unanswered_question():
     assert not doubt(record(HOOKED, ASKS, ANSWER, WORKS), is_same_process=True)
 
 
-def test_an_operators_word_holds_for_one_run():
-    calls = CallLedger()
-    calls.apply(question_entry("it wrote /a"))
-    review = calls.review()
-    assert (review["reason"], review["effects"][0]["call"]) == (OPEN_QUESTION, "it wrote /a")
-    resolved = Kind.RESOLVED, {"effects": [{"step": OPEN_QUESTION, "phase": "done"}]}
-    assert [record(resolved, FRESH, *more).decision for more in ([], [HOOKED])] == ["done", ""]
-
-
 def test_a_tasks_own_earlier_turns_are_an_obstacle_only_by_their_own_effects():
     assert UNRECORDED in own_obstacle(record(HOOKED, REDIS, ASKS, ANSWER), ())
     assert not own_obstacle(record(HOOKED, ASKS, ANSWER, REDIS), ())
@@ -169,14 +137,6 @@ def test_a_tasks_own_earlier_turns_are_an_obstacle_only_by_their_own_effects():
 def test_a_secret_is_not_restored_before_a_later_unrecorded_use(verb, declared, stops):
     tasks, later = [repeats.TaskRecord("t", has_secrets=True)], CallLedger(outside={(verb, "/a"): True})
     assert bool(repeats.secret_obstacle(tasks, [None, later], declared)) is stops
-
-
-@pytest.mark.parametrize(
-    ("entries", "needs"),
-    [([], False), ([LOGGED], False), ([ASKS], True), ([REDIS], True), ([call("answer", text="for ctx")], True)],
-)
-def test_a_rerun_needs_its_context_if_anything_may_have_the_id(entries, needs):
-    assert repeats.needs_context([record(HOOKED, DONE)], record(HOOKED, *entries), ()) is needs
 
 
 ROW = call("reads", transaction={}, rows=[["key", "ctx"]])

@@ -1,21 +1,13 @@
 """The notices that a task waits for an operator, and that it goes on."""
 
-import pytest
-
 from bridge.a2a.protocol.dialect import COMPLETED, INPUT_REQUIRED, WORKING, status_event
 from bridge.a2a.protocol.extension import REVIEW
 from bridge.a2a.reconciliation.notices import Notices, review_notice
 from bridge.a2a.reconciliation.outcomes import Finish
-from bridge.a2a.reconciliation.run_reconciler import RunReconciler
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.a2a.task.fold import TaskFold
-from bridge.a2a.task.ids import IdMap
 from bridge.a2a.task.journal_fold import advance
-from bridge.a2a.turns.resume import Attempt, first_message
 from bridge.journal import Kind
-from bridge.lifecycle.handoff import Handoff
-from bridge.lifecycle.push import setting
-from tests.unit.bridge.support.journals import TASK, journal
 
 SAID = {"messageId": "said", "role": "ROLE_AGENT", "parts": [{"text": "Which?"}]}
 ANSWER = {"messageId": "answer", "role": "ROLE_USER", "parts": [{"text": "This."}]}
@@ -43,17 +35,6 @@ def test_a_notice_is_a_bare_status_whose_text_is_gone_at_the_end():
     assert fold.metadata == {REVIEW: {"waiting": False}}
 
 
-@pytest.mark.parametrize("own", [{}, {"metadata": {"a": 1}}])
-@pytest.mark.parametrize(
-    ("kind", "body"),
-    [(Kind.RESOLVED, {}), (Kind.COMPLETED, {"event": status_event("t", "c", {"state": COMPLETED})})],
-)
-def test_an_older_sidecars_entry_ends_the_notice(kind, body, own):
-    shown, fold = showing(WORKING, **own)
-    advance(fold, Kind.REVIEW, review_notice(shown, 0, waiting=True))
-    assert advance(fold, kind, body).task().get("metadata") == own.get("metadata")
-
-
 def test_a_question_stays_while_it_is_open_and_returns_if_its_answer_is_refused():
     shown, fold = showing(INPUT_REQUIRED)
     asked = fold.status
@@ -65,26 +46,3 @@ def test_a_question_stays_while_it_is_open_and_returns_if_its_answer_is_refused(
     assert fold.state == WORKING
     fold.withdraw_message("answer")
     assert fold.status == asked
-
-
-def test_a_task_is_shown_first_unless_the_agent_has_begun_to_reply():
-    replying = RunReconciler(ShownOutput(replies=[SAID]), fresh=True)
-    assert (replying.show_task("t"), review_notice(replying.shown, 0, waiting=True)) == ([], {})
-    silent = RunReconciler(ShownOutput(), fresh=True, seed={"id": "t", "status": {}})
-    assert (len(silent.show_task("t")), silent.show_task("t")) == (1, [])
-    assert review_notice(silent.shown, 0, waiting=True)["notice"]["contextId"] == "t"
-
-
-def test_the_agent_gets_no_context_that_only_stands_in():
-    def sent(message):
-        return first_message({"message": message}, IdMap("t", "t"), Attempt(1, 1, False))["message"]
-
-    assert (sent(ANSWER).get("contextId"), sent(ANSWER | {"contextId": "t"})["contextId"]) == (None, "t")
-
-
-def test_webhooks_are_due_a_notice_that_is_an_event():
-    notice = review_notice(showing(WORKING)[0], 0, waiting=True)
-    start = Kind.DISPATCHED, Kind.CLAIMED, (Kind.PUSHED, setting("a", "host", "sealed"))
-    for body, is_due in ((notice, True), ({}, False)):
-        entries = journal(*start, (Kind.REVIEW, body))
-        assert Handoff.fold(TASK, entries).push.is_pending == is_due

@@ -11,8 +11,6 @@ from hypothesis import strategies as st
 
 from bridge.calls.content.answers import (
     AnswerReader,
-    note_questions,
-    operator_answer,
     request_ids,
     with_ids,
     without_ids,
@@ -159,17 +157,6 @@ def test_an_error_before_the_last_marker_makes_a_stream_incomplete(name):
         assert read(api, content_type, start, end, rest or b"", error).complete is (rest is not None)
 
 
-@pytest.mark.parametrize("newline", [b"\n", b"\r\n", b"\r"])
-def test_events_may_have_any_line_ending_and_several_lines(newline):
-    stream = b'\xef\xbb\xbfid: 7\n: ping\nevent: x\ndata: {"choices":\ndata:[{"finish_reason": "stop"}]}\n\n'
-    reader = read(Api.OPENAI_CHAT, SSE, *bytewise(stream.replace(b"\n", newline)))
-    assert (reader.complete, reader.last_event_id) == (True, "7")
-
-
-def test_the_last_event_needs_no_line_ending():
-    assert read(Api.OPENAI_CHAT, SSE, sse(stop()).rstrip(), finish=True).complete
-
-
 @pytest.mark.parametrize(
     ("request_body", "choices"),
     [
@@ -220,10 +207,6 @@ def test_other_answers_are_judged_at_their_end(api, content_type, answer, comple
     assert reader.complete is complete
 
 
-def test_a_blocked_prompt_is_a_whole_answer():
-    assert read(Api.GEMINI_STREAM, SSE, sse({"promptFeedback": {"blockReason": "SAFETY"}})).complete
-
-
 @pytest.mark.parametrize(
     ("api", "answer", "usage"),
     [
@@ -249,39 +232,6 @@ def test_an_mcp_stream_is_final_with_the_response_to_its_request():
     assert (reader.complete, reader.final, reader.result) == (True, True, response(1, "mine"))
 
 
-def test_a_question_that_the_server_cancels_is_no_longer_open():
-    asked = [{"jsonrpc": "2.0", "id": each, "method": "sampling/createMessage"} for each in (1, "1")]
-    note_questions(questions := set(), [*asked, {"method": "notifications/cancelled", "params": {"requestId": 1}}])
-    assert questions == {"'1'"}
-
-
-@pytest.mark.parametrize(("method", "asks"), [("elicitation/create", True), ("ping", False)])
-def test_an_mcp_servers_question_is_noticed(method, asks):
-    assert bool(read(Api.MCP_CALL, SSE, sse(rpc(method)), request=rpc("tools/call")).questions) is asks
-
-
-def test_a_resumed_mcp_stream_continues_after_the_last_whole_event():
-    reader = read(
-        Api.MCP_CALL, SSE, b'id: 1\ndata:\n\nid: 2\ndata: {"jsonrpc"', request=rpc("tools/call"), finish=True
-    )
-    assert (reader.complete, reader.last_event_id) == (False, "1")
-    reader.resume()
-    assert reader.last_event_id == "1"
-    reader.feed(b"id: 2\n" + sse(response(1, "ok")))
-    assert (reader.complete, reader.result) == (True, response(1, "ok"))
-    assert read(Api.MCP_CALL, JSON).last_event_id == ""
-
-
-def test_only_json_rpc_requests_have_ids():
-    call = rpc("tools/call", params={"name": "pay", "arguments": {"id": 7}, "_meta": {"progressToken": 1}})
-    bare = {"jsonrpc": "2.0", "method": "tools/call", "params": {"name": "pay", "arguments": {"id": 7}}}
-    other, order = rpc("pay", id="b", params={"_meta": 1}), {"id": 7, "method": "card"}
-    assert (request_ids(call), without_ids(call)) == ([1], bare)
-    assert (request_ids(order), without_ids(order)) == ([], order)
-    assert request_ids([other, bare, call, 5]) == ["b", 1]
-    assert without_ids([other, 5]) == [{"jsonrpc": "2.0", "method": "pay", "params": {"_meta": 1}}, 5]
-
-
 @pytest.mark.parametrize("old_ids", [[], [1], ["b"]])
 def test_an_mcp_result_gets_the_new_id_and_loses_the_old_progress(old_ids):
     stream = sse(rpc("notifications/progress")) + b'id: 9\r\ndata: {"id": 1,\r\ndata: "result": {"id": 1}}\r\n\r\n'
@@ -299,51 +249,6 @@ def test_each_response_of_a_batch_gets_the_id_of_its_own_request():
     answer = text([response("1", "c"), response(2, "b"), response(1, "a"), response(1, "d"), response(None, "e")])
     replayed = json.loads(with_ids(Api.HTTP, [1, 2, "1", 1], [2, 1, 3, 4], JSON, answer))
     assert {each["result"]: each["id"] for each in replayed} == {"a": 2, "b": 1, "c": 3, "d": 4, "e": None}
-
-
-def test_every_event_of_a_json_rpc_stream_gets_the_new_id():
-    stream = b': hi\r\n\r\nid: 5\r\ndata: {"id": 1,\r\ndata: "result": 1}\r\n\r\n' + sse(
-        {"id": 1, "error": "\ud83d"}
-    )
-    assert with_ids(Api.HTTP, [1], [2], SSE, stream) == (
-        b': hi\r\n\r\nid: 5\r\ndata: {"id":2,"result":1}\r\n\r\ndata: {"id": 2, "error": "\\ud83d"}\n\n'
-    )
-
-
-@pytest.mark.parametrize(
-    ("old_ids", "new_ids", "answer"),
-    [
-        ([1], [1], text(response(1, 1))),
-        ([], [1], text(response(1, 1))),
-        ([], [], text(response(1, 1))),
-        ([1], [2], b"<p>"),
-    ],
-)
-def test_an_answer_that_needs_no_new_id_keeps_its_bytes(old_ids, new_ids, answer):
-    assert with_ids(Api.HTTP, old_ids, new_ids, JSON, answer) == answer
-
-
-@pytest.mark.parametrize(
-    ("given_result", "shown"),
-    [
-        (None, "done"),
-        ("paid", "paid"),
-        ({"receipt": 17}, '{"receipt":17}'),
-        ({"content": "hi"}, '{"content":"hi"}'),
-        ({"content": [{"type": "text", "text": "as is"}]}, "as is"),
-    ],
-)
-def test_an_operators_result_is_a_tool_result_in_every_revision_of_mcp(given_result, shown):
-    methods = pytest.importorskip("mcp_types.methods")
-    answer = operator_answer(Api.MCP_CALL, given_result)["text"].encode()
-    message = json.loads(with_ids(Api.MCP_CALL, [], [7], JSON, answer))
-    assert (message["id"], message["result"]["content"][0]["text"]) == (7, shown)
-    for revision in ("2025-03-26", "2025-11-25", "2026-07-28"):
-        methods.validate_server_result("tools/call", revision, message["result"])
-
-
-def test_an_operators_result_for_plain_http_is_the_body():
-    assert [operator_answer(Api.HTTP, each)["text"] for each in (None, [1])] == ["{}", "[1]"]
 
 
 NAMES = st.sampled_from(

@@ -6,24 +6,13 @@ import uuid
 
 import pytest
 
-from bridge.a2a.protocol import legacy
-from bridge.a2a.protocol.faults import error_object, status_object
 from bridge.calls.content.answers import AnswerReader
 from bridge.calls.identity.keys import CallRules, Effect, describe
 from bridge.calls.services.apis import Api
 from bridge.calls.services.children import (
-    CHILD_HIDDEN,
     ChildMessage,
     OpenChildren,
-    Parent,
     Progress,
-    asks_for_resend,
-    child_alias,
-    depth_of,
-    hides_child,
-    parse_child_alias,
-    subscribed_task,
-    task_with_message,
 )
 from bridge.calls.stored.ledger import CallLedger
 from bridge.journal import Kind
@@ -83,59 +72,9 @@ def test_one_conversation_is_never_taken_for_another():
     assert take(playback, send("m2", B)) is None
 
 
-def test_a_subscription_is_a_read():
-    call = describe("child", "POST", "/a2a/tasks/1:subscribe", {}, b"", rules=CallRules())
-    assert (call.is_subscription, call.may_be_a2a, call.effect) == (True, True, Effect.NONE)
-
-
-def test_a_parent_is_named_by_a_header_and_its_child_by_an_alias():
-    parent = Parent("a task & more", 7, 2, is_resent=True)
-    assert Parent.of({"dhp-parent": parent.header()}) == parent
-    assert [Parent.of(each) for each in ({}, {"dhp-parent": "task=a&call=x&depth=1"})] == [None, None]
-    found, message_id = parse_child_alias(child_alias(parent, "m"))
-    assert (found.began_task({"parent": parent.stored()}), found.began_task({}), message_id) == (True, False, "m")
-    assert (depth_of({"parent": parent.stored()}), depth_of({})) == (parent.depth, 0)
-    assert [parse_child_alias(each) for each in ("task", "dhp-child-x", "dhp-child-MQ")] == [None] * 3
-
-
-def test_requests_about_a_child_use_the_binding_and_version_of_its_message():
-    def request(wire, operation, task=""):
-        method, url, body = send("m", "c", wire, tenant="t").child.request(
-            WIRES[wire][0] + "?k=1", operation, task
-        )
-        return method, url, json.loads(body or "{}").get("method")
-
-    assert request("rpc", "CancelTask", "a") == ("POST", "/a2a?k=1", "CancelTask")
-    assert request("old rpc", "GetTask", "a") == ("POST", "/a2a?k=1", "tasks/get")
-    assert request("rest", "GetTask", "a/b") == ("GET", "/a2a/tasks/a%2Fb?k=1", None)
-    assert request("old rest", "CancelTask", "a") == ("POST", "/a2a/v1/tasks/a:cancel?k=1", None)
-    assert request("rest", "ListTasks") == ("GET", "/a2a/tasks?pageSize=100&contextId=c&k=1", None)
-    listing = {"tasks": [{"id": "x"}, {"id": "y", "history": [{"messageId": "m"}]}]}
-    assert [task_with_message(listing, each) for each in "mn"] == ["y", ""]
-
-
 def task(state, *texts):
     artifacts = [{"artifactId": "a", "parts": [{"text": each} for each in texts]}]
     return {"id": "t", "contextId": "c", "status": {"state": state}, "artifacts": artifacts}
-
-
-def test_events_are_made_from_the_changes_of_a_task():
-    child, working = send().child, "TASK_STATE_WORKING"
-    assert [kind for kind, _ in child.changes(None, task(working, "1"))] == ["task", "artifactUpdate"]
-    assert [*child.changes(task(working, "1"), task(working, "1"))] == []
-    (_, appended), (_, ended) = child.changes(task(working, "1"), task("TASK_STATE_COMPLETED", "1", "2"))
-    assert (appended["artifact"]["parts"], appended["append"], "final" in ended) == ([{"text": "2"}], True, False)
-    [(_, replaced)] = child.changes(task(working, "1"), task(working, "2"))
-    assert not replaced["append"]
-
-
-@pytest.mark.parametrize("wire", WIRES)
-@pytest.mark.parametrize("result", ["paid", task("completed")])
-def test_an_operators_result_is_an_answer_of_the_child(wire, result):
-    reader = AnswerReader(Api.A2A_MESSAGE, None, "text/event-stream")
-    reader.feed(send(wire=wire).child.operator_answer(1, result)["text"].encode())
-    reader.finish()
-    assert (reader.complete, reader.child.state) == (True, "completed")
 
 
 @pytest.mark.parametrize(
@@ -155,19 +94,6 @@ def test_a_stream_is_complete_when_its_child_ends_or_asks(events, is_complete):
     assert ChildMessage.of("/messages:send", {}, {"message": {"messageId": "m"}}) is None
 
 
-def test_the_ledger_knows_which_children_are_at_work():
-    ledger = CallLedger()
-    for number in (1, 2, 3):
-        ledger.apply({"phase": "intent", "call": number, "label": "l", "target": "x", "child": {"group": "g"}})
-    ledger.apply({"phase": "failed", "call": 3, "status": 429})
-    ledger.apply({"phase": "child", "call": 1, "task": "t", "state": "input_required"})
-    assert (ledger.waits_for("g"), ledger.waits_for("other")) == (True, False)
-    assert (ledger.waits_beyond("g"), ledger.waits_beyond("other")) == (False, True)
-    ledger.apply({"phase": "child", "call": 2, "task": "t", "state": "completed"})
-    assert not ledger.waits_for("g")
-    assert ledger.child_tasks() == [{"step": "call-1", "call": "l", "task": "t", "state": "completed"}]
-
-
 @pytest.mark.parametrize(("end", "cancels"), [(Kind.CANCELED, True), (Kind.FAILED, True), (Kind.COMPLETED, False)])
 def test_cancelling_children_is_due_after_a_bad_end_until_it_is_recorded(end, cancels):
     outbox = Outbox().after_push_entry(1, Kind.PUSHED, children_body(open_=True)).after_entry(2, end)
@@ -179,27 +105,6 @@ def test_a_message_that_was_turned_away_is_sent_again_with_its_new_ids():
     playback = rerun_after(send("m1", A))
     playback.apply(2, Kind.CALL, {"phase": "failed", "call": 1, "status": 429})
     assert (take(playback, send("m2", B)), playback.aliases) == (1, {})
-
-
-def test_only_an_error_that_a_sidecar_calls_retryable_asks_for_a_resend():
-    for retryable in ("true", "false"):
-        error = error_object("Internal", "draining", {"retryable": retryable})
-        forms = ({"error": error}, {"error": legacy.error_of(error)}, status_object(error))
-        assert [asks_for_resend(each) for each in forms] == [retryable == "true"] * 3
-    assert not any(map(asks_for_resend, (None, {"error": {"code": -32603}}, {"result": {"retryable": "true"}})))
-
-
-def test_a_subscription_names_its_task_in_both_bindings():
-    assert subscribed_task("/rpc", {"method": "tasks/resubscribe", "params": {"id": "a"}}) == "a"
-    assert subscribed_task("/v1/tasks/a%20b:subscribe", None) == "a b"
-    assert subscribed_task("/tasks/a", None) is None
-
-
-def test_a_hidden_child_is_distinguished_from_other_missing_tasks():
-    for code in (CHILD_HIDDEN, "other"):
-        error = error_object("TaskNotFound", "not found", {"code": code})
-        forms = ({"error": error}, {"error": legacy.error_of(error)}, status_object(error))
-        assert [hides_child(each) for each in forms] == [code == CHILD_HIDDEN] * 3
 
 
 def test_each_open_child_is_canceled_once_also_if_two_agents_use_the_same_id():

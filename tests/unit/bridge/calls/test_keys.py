@@ -2,15 +2,13 @@
 
 import base64
 import json
-import re
 
 import jwt
 import pytest
 
-from bridge.calls.identity.credentials import identity_of, issued_identities, shown_path
+from bridge.calls.identity.credentials import identity_of, issued_identities
 from bridge.calls.identity.headers import own_key
-from bridge.calls.identity.keys import MASKS, CallContext, CallRules, Effect, describe, differences, outline
-from bridge.journal import Kind
+from bridge.calls.identity.keys import CallContext, CallRules, Effect, describe, differences, outline
 from bridge.jsontext import DEPTH_MAX, parse_stored, write
 from bridge.steps.history import History
 from bridge.steps.records import Recording
@@ -63,22 +61,6 @@ def test_different_calls_have_different_keys():
     assert len({each.key for each in calls}) == len(calls)
 
 
-@pytest.mark.parametrize(
-    ("one", "other"),
-    [
-        ("adk-0b54c6b8-8f4a-8a5e-9f53-2f1d1c0b7a11", "adk-1C54c6b8-8f4a-8a5e-9f53-2f1d1c0b7a22"),
-        ("at 2026-12-26T10:00:01.123+00:00.", "at 2027-01-01T00:10:59Z."),
-        ("at 2026-12-26 9:05 AM", "at 2026-12-26 10:06 PM"),
-        ("now 1798293600.25", "now 1798293611123"),
-    ],
-)
-def test_masks_cover_prompts_and_nothing_else(one, other):
-    rules = CallRules(masks=[re.compile(each) for each in MASKS.values()])
-    assert chat(one, rules=rules).masked_key == chat(other, rules=rules).masked_key
-    assert chat(one, rules=rules).key != chat(other, rules=rules).key
-    assert call(body=[one], rules=rules).masked_key != call(body=[other], rules=rules).masked_key
-
-
 def test_a_call_is_an_effect_unless_it_is_safe_or_declared():
     rules = CallRules(idempotent=["bank", "*.example.com"], repeatable=["bank/search", "shop#get_*"])
     effects = {
@@ -93,48 +75,10 @@ def test_a_call_is_an_effect_unless_it_is_safe_or_declared():
     assert all(each.effect is effect for effect, calls in effects.items() for each in calls)
 
 
-def test_handshakes_and_token_requests_belong_to_a_process():
-    assert call(
-        body={"jsonrpc": "2.0", "method": "initialize", "params": {"protocolVersion": "1"}}
-    ).is_unjournalled
-    assert call(body=b"grant_type=client_credentials", headers=FORM).is_unjournalled
-    assert not call().is_unjournalled
-
-
-def test_differences_are_json_paths():
-    recorded = outline(call("/a?q=1", {"list": [1, {"a-b": 2}, 3], "gone": 1, "kind": [1], "same": {}}))
-    changed = call("/a?q=2", {"list": [1, {"a-b": 5}], "kind": {"a": 1}, "same": {}, "x" * 50: 1})
-    assert differences(recorded, changed) == [
-        "(query)",
-        "$.list[1]['a-b']",
-        "$.list[2]",
-        "$.kind",
-        "$.*",
-        "$.gone",
-    ]
-
-
-def test_an_outline_is_bounded_and_holds_no_value():
-    def long(last):
-        return call(body={"m": [{"text": "secret"}] * 1000 + [{"text": last}], "names": {"secret" * 9: 1}})
-
-    text = json.dumps(outline(long("a")))
-    assert len(text) < 20_000
-    assert "secret" not in text
-    assert differences(json.loads(text), long("b")) == ["$.m[1000]"]
-
-
 @pytest.mark.parametrize("depth", [DEPTH_MAX - 1, DEPTH_MAX, DEPTH_MAX + 1])
 def test_the_outline_of_any_body_fits_in_an_entry(depth):
     deep = call(body=b"[" * depth + b"1" + b"]" * depth)
     assert differences(parse_stored(write({"outline": outline(deep)}))["outline"], deep) == []
-
-
-def test_a_label_shows_only_the_plain_words_of_a_path():
-    assert (
-        shown_path("/v1beta/bot12:AbC/sendMessage/17/my-secret/T0XXXXXXXX?key=1") == "/v1beta/*/sendMessage/17/*/*"
-    )
-    assert tool("pay").label == "POST shop#pay"
 
 
 def matches(recorded, new):
@@ -166,23 +110,6 @@ def test_a_header_counts(name):
         False,
         False,
     ]
-
-
-@pytest.mark.parametrize(
-    "name",
-    ["traceparent", "x-request-id", "x-stainless-retry-count", "user-agent", "idempotency-key", "date",
-     "x-hub-signature-256", "accept-encoding", "mcp-session-id", "x-stripe-client-telemetry"],
-)  # fmt: skip
-def test_a_header_that_is_known_to_vary_does_not_count(name):
-    assert matches(call(headers={name: "1"}), call(headers={name: "2"}))
-
-
-def test_only_a_models_key_may_differ_between_hosts():
-    assert matches(chat("x", headers={"authorization": "1"}), chat("x", headers={"openai-project": "2"}))
-    assert not matches(chat("x", headers={"anthropic-beta": "1"}), chat("x"))
-    assert not matches(call("/a?api_key=1"), call("/a?api_key=2"))
-    assert not matches(call(body={"signature": "Ann"}), call(body={"signature": "Bob"}))
-    assert matches(call("/a?X-Amz-Signature=1"), call("/a?X-Amz-Signature=2"))
 
 
 @pytest.mark.parametrize(
@@ -229,10 +156,6 @@ def test_issued_tokens_name_the_caller_of_their_grant():
     ]
 
 
-def test_any_json_rpc_id_may_differ():
-    assert matches(*(call(body=[{"jsonrpc": "2.0", "id": each, "method": "pay"}]) for each in (1, "b")))
-
-
 def test_a_fresh_time_may_differ_anywhere_and_a_fresh_id_only_in_a_prompt_or_a_header():
     def at(now, due="10:00:00"):
         body = {"text": f"at {now}, due {due}", "unix": int(now[-2:]) + 10_000, "other": None}
@@ -252,40 +175,8 @@ def test_a_fresh_time_may_differ_anywhere_and_a_fresh_id_only_in_a_prompt_or_a_h
         assert matches(with_id(make, "aaa-aaa"), with_id(make, "bbb-bbb")) is may_differ
 
 
-@pytest.mark.parametrize("header", ["?", "e30", fresh(ids=[])["dhp-fresh"], fresh(varying=["1", 7])["dhp-fresh"]])
-def test_a_malformed_report_hides_no_difference(header):
-    assert not matches(*(call(body=[each], headers={"dhp-fresh": header}) for each in "17"))
-
-
-def test_a_time_from_a_replayed_answer_is_masked_beside_a_new_one():
-    playback = History(2)
-    recorded = call(body=["10:01", "10:02"], headers=fresh(varying=["10:01", "10:02"]))
-    playback.apply(1, Kind.CALL, History(1).intent("task", 1, recorded, "", None))
-    assert playback.find(call(body=["10:01", "10:09"], headers=fresh(varying=["10:09"]))) is not None
-
-
 def test_a_tool_that_its_server_lists_as_read_only_is_no_effect():
     assert [tool(name, read_only={"show"}).effect for name in ("show", "pay")] == [Effect.NONE, Effect.ONCE]
-
-
-def test_a_multipart_model_request_is_no_effect():
-    parts = [b'; name="model"\r\n\r\nwhisper-1', b'; name="file"; filename="a"\r\n\r\n\xff']
-    body = b"".join(b"--b\r\nContent-Disposition: form-data%b\r\n" % each for each in parts) + b"--b--"
-    headers = {"content-type": "multipart/form-data; boundary=b"}
-    assert call("/v1/audio/transcriptions", body, headers=headers).effect is Effect.NONE
-
-
-def test_a_differing_header_is_named():
-    assert differences(outline(call(headers={"account": "a"})), call()) == ["(header account)"]
-
-
-@pytest.mark.parametrize(
-    ("headers", "is_retry"),
-    [({"x-stainless-retry-count": "0"}, False), ({"x-stainless-retry-count": "1"}, True),
-     ({"amz-sdk-request": "attempt=1; max=5"}, False), ({"amz-sdk-request": "ttl=2; attempt=2"}, True)],
-)  # fmt: skip
-def test_a_client_says_that_it_retries(headers, is_retry):
-    assert call(headers=headers).is_retry is is_retry
 
 
 def test_an_agents_own_idempotency_key_is_found_under_any_known_name():

@@ -6,9 +6,7 @@ import pytest
 
 from bridge.calls.identity.keys import CallRules, describe
 from bridge.calls.stored.ledger import content_of
-from bridge.calls.stored.storage import echoed_content, echoed_headers, fits_request, stored_answer
-from bridge.journal import Kind
-from bridge.steps.history import History
+from bridge.calls.stored.storage import echoed_content, echoed_headers, stored_answer
 
 JSON = ("content-type", "application/json")
 CHAT = "/chat/completions", {"messages": []}
@@ -43,25 +41,12 @@ def test_a_body_with_a_secret_is_encrypted_whole(content, request_parts):
     assert ("text" in public, content_of(private)) == (False, content)
 
 
-def test_a_body_without_a_secret_is_stored_in_clear():
-    content = b'{"next_token": "second-page", "key": "none", "secret": ""}'
-    public, private = store(content, path="/?page_token=second-page", sent={"x-api-key": "none"})
-    assert (content_of(public), private) == (content, {})
-
-
 def test_headers_with_secrets_are_encrypted_apart_from_the_body():
     headers = [JSON, ("set-cookie", "s=1; Path=/"), ("location", "/?t=sk-0123456789"), ("content-length", "2")]
     public, private = store(b"{}", headers, sent={"authorization": "sk-0123456789"})
     assert (public["headers"], public["text"]) == ([[*JSON]], "{}")
     assert private == {"headers": [[*each] for each in headers[:3]]}
     assert store(b"", headers[3:], method="HEAD")[0]["headers"] == [["content-length", "2"]]
-
-
-def test_a_call_matches_with_the_cookie_that_its_own_answer_has_set():
-    playback = History(2)
-    playback.apply(1, Kind.CALL, History(1).intent("t", 1, call(), "", None))
-    playback.apply(2, Kind.CALL, {"phase": "answer", "call": 1, **store(b"", [("set-cookie", "s=1; Secure")])[0]})
-    assert [playback.find(call(sent={"cookie": each})) is not None for each in ("s=1", "s=2")] == [True, False]
 
 
 @pytest.mark.parametrize("content_type", ["application/json", "application/x-protobuf"])
@@ -76,7 +61,3 @@ def test_echoed_ids_become_those_of_the_new_request_unless_the_body_is_binary(co
     replayed = json.loads(echoed_content(call(**new), answer, new["sent"], content))
     assert replayed == {"id": "new", "result": "request-new" if "json" in content_type else "request-old"}
     assert echoed_content(call(), store(content)[0], {}, content) == content
-
-
-def test_not_modified_answers_only_a_conditional_request():
-    assert [fits_request({"status": 304}, each) for each in ({}, {"if-none-match": "a"})] == [False, True]

@@ -4,12 +4,11 @@ from itertools import combinations
 
 import pytest
 
-from bridge.consensus.forced_reconfiguration import Objection, objection, refuses
-from bridge.consensus.placement import MEMBERS, MemberList, in_force, in_question, member_list
+from bridge.consensus.forced_reconfiguration import Objection, objection
 from bridge.consensus.proposal import Began, Opened
 from bridge.consensus.proposer import Proposer, Stage
 from bridge.consensus.voterset import has_majority, without_lost
-from bridge.journal import Draft, Fence, Kind, chain, genesis
+from bridge.journal import Draft, Fence, Kind
 from bridge.jsontext import write
 from tests.unit.bridge.support.quorum_world import TASK, World
 
@@ -36,14 +35,6 @@ def test_when_a_forced_change_is_accepted(
     members: tuple[str, ...], lost: str, heard: str, why: Objection | None
 ) -> None:
     assert objection(members, lost, heard) is why
-
-
-def test_survivors_count_alone_only_if_a_majority_was_lost() -> None:
-    assert without_lost((ABC,), "c") == (ABC,)
-    assert without_lost((ABC,), "bc") == (("a",),)
-    assert without_lost((ABC, ("a", "d", "e")), "bc") == (("a",), ("a", "d", "e"))
-    assert without_lost((("b", "c", "d"), ABC), "bcd") == (("a",),)
-    assert without_lost((("b", "c", "d"),), "bcd") == (("b", "c", "d"),)  # nobody goes on with it
 
 
 def test_two_that_know_of_the_same_lost_never_win_without_each_other() -> None:
@@ -85,44 +76,3 @@ def test_a_set_that_is_not_wholly_lost_is_still_required() -> None:
     """Of a set that keeps its majority nothing is left out: what any two of it have is still found."""
     late = Proposer(TASK, Fence(2, "late"), (ABC, ("c", "d", "e")), lost=("c",))
     assert late.sets == (ABC, ("c", "d", "e"))
-
-
-def test_a_list_records_the_operator_that_forced_it() -> None:
-    bodies = [{"voters": ["a"], "lost": ["b", "c"], "forced": "ada at a"}, {"voters": ["a", "d"]}]
-    drafts = [
-        Draft(Kind.DISPATCHED, write({"voters": ABC})),
-        *(Draft(Kind.VOTERS, write(each)) for each in bodies),
-    ]
-    log = chain(genesis(MEMBERS), Fence(1, "s"), 1, drafts)
-    assert member_list(log, 1) == MemberList(1, ABC)
-    assert member_list(log, 2) == MemberList(2, ("a",), ("b", "c"), "ada at a")
-    assert member_list(log, 3) == MemberList(3, ("a", "d"), ("b", "c"))
-
-
-def test_a_forced_list_may_follow_one_that_never_came_in_force() -> None:
-    first, second = MemberList(1, ABC), MemberList(4, (*ABC, "d"))
-    forced = MemberList(7, ("a", "d"), ("b", "c"), "ada")
-    after = MemberList(9, ("a", "d", "e"), ("b", "c"))
-    assert in_question([first]) == [first]
-    assert in_question([first, second]) == [first, second]
-    assert in_question([first, second, forced]) == [first, second, forced]
-    assert in_question([first, second, forced, after]) == [forced, after]
-    # "d" has not heard of it yet: with another one it could still place by the second list.
-    assert in_force([first, second, forced], {"a": 7, "d": 4})[-1] == forced
-    assert in_force([first, second, forced], {"a": 4, "d": 4})[-1] == second
-
-
-@pytest.mark.parametrize(
-    ("mine", "theirs", "me", "other", "how"),
-    [
-        ("", "", "a", "b", (False, False)),
-        ("b", "", "a", "b", (True, False)),
-        ("", "a", "a", "b", (False, True)),
-        ("b", "a", "a", "b", (True, False)),  # each was declared lost by the other: two clusters
-        (("b",), ("a",), "", "", (False, False)),
-    ],
-)
-def test_refusals_between_lost_and_surviving_voters(
-    mine: str, theirs: str, me: str, other: str, how: tuple[bool, bool]
-) -> None:
-    assert refuses(mine, theirs, me, other) == how

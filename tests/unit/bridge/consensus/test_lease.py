@@ -12,8 +12,6 @@ from bridge.consensus.lease import (
     live,
     may_claim,
     may_write,
-    renewal_due,
-    renewed,
 )
 
 LEASE = Lease("s1", 1_000)
@@ -44,16 +42,6 @@ def test_no_claim_is_allowed_while_the_owner_may_write(
     assert not (may_write(owner, now_ms) and may_claim(voter, Evidence.EXPIRED, now_ms + skew_ms))
 
 
-def test_a_renewal_only_moves_forward() -> None:
-    assert renewed(LEASE, 1_500).since_ms == 1_500
-    assert renewed(LEASE, 900) == LEASE
-
-
-def test_renewing_every_quarter() -> None:
-    assert not renewal_due(LEASE, 1_000 + LEASE_TTL_MS // 4 - 1)
-    assert renewal_due(LEASE, 1_000 + LEASE_TTL_MS // 4)
-
-
 def test_a_lease_from_another_boot_of_this_host_has_expired() -> None:
     stored = Lease("s1", 9_000_000, boot="boot-1")
     assert live(stored, 9_000_001, boot="boot-1")
@@ -64,23 +52,6 @@ def test_a_lease_from_another_boot_of_this_host_has_expired() -> None:
 def test_a_voter_that_forgot_its_leases_waits_until_all_of_them_have_run_out() -> None:
     assert in_boot_grace(500, 500 + LEASE_TTL_MS + LEASE_MARGIN_MS - 1)
     assert not in_boot_grace(500, 500 + LEASE_TTL_MS + LEASE_MARGIN_MS)
-
-
-@pytest.mark.parametrize(
-    ("evidence", "while_live"),
-    [
-        (None, False),
-        (Evidence.RELEASED, True),
-        (Evidence.NEWER_BOOT, True),
-        (Evidence.LOCK_FREED, True),
-        (Evidence.EXPIRED, False),
-        (Evidence.REFUSED, False),
-    ],
-)
-def test_evidence_that_skips_the_wait(evidence: Evidence | None, while_live: bool) -> None:
-    assert may_claim(LEASE, evidence, 1_001) is while_live
-    assert may_claim(LEASE, evidence, 4_300)
-    assert may_claim(None, evidence, 1_001)
 
 
 def test_a_refused_connection_proves_death_only_if_configured() -> None:

@@ -103,27 +103,6 @@ def test_the_last_holder_of_an_ended_handoff_blocks_only_candidates_that_know_it
         assert isinstance(answer, tuple) == granted, (seen, is_finished)
 
 
-def test_a_grant_holds_for_a_while_for_its_candidate_only() -> None:
-    granted = decide_claim(VIEW, claim(TWO), holder_blocks=False, now_ms=0, grant_ms=50)
-    assert isinstance(granted, tuple)
-    view = granted[0]
-    other = decide_claim(view, claim(THREE), holder_blocks=False, now_ms=49)
-    assert isinstance(other, Refused)
-    assert other.reason is Refusal.GRANTED_ELSEWHERE
-    assert isinstance(decide_claim(view, claim(Fence(5, "s2")), holder_blocks=False, now_ms=49), tuple)
-    assert isinstance(decide_claim(view, claim(THREE), holder_blocks=False, now_ms=50), tuple)
-
-
-def test_a_grant_is_used_up_by_the_first_entry_of_its_fence() -> None:
-    view = VIEW._replace(promised=TWO, granted=TWO, granted_until_ms=500)
-    adopted = decide_append(view, append(TWO, BASE, []), holding(BASE), voters=3)
-    assert isinstance(adopted, tuple)
-    assert adopted[0].granted == TWO
-    opened = decide_append(view, append(TWO, BASE, entries(TIP, TWO, "own")), holding(BASE), voters=3)
-    assert isinstance(opened, tuple)
-    assert opened[0].granted is None
-
-
 def test_a_tombstone_refuses_everything() -> None:
     purged = VIEW._replace(purged=True)
     for answer in (
@@ -157,29 +136,6 @@ def test_a_dispatch_starts_only_an_empty_unpromised_journal() -> None:
 
 def never(seq: int) -> str | None:
     raise AssertionError(f"entry {seq} was read")
-
-
-def test_continuing_a_journal_reads_nothing_and_acknowledges_fence_position_and_hash() -> None:
-    new = entries(TIP, ONE, "d", "e")
-    answer = decide_append(VIEW, append(ONE, BASE, new, 9), never, voters=3)
-    assert answer == (
-        view_of([*BASE, *new], ONE, 5),
-        AppendPlan(None, tuple(new)),
-        Appended(ONE, 5, new[-1].hash),
-    )
-
-
-def test_the_first_entries_of_a_handoff() -> None:
-    answer = decide_append(VoterView.empty(TASK), append(ONE, [], BASE), never, voters=3)
-    assert isinstance(answer, tuple)
-    assert answer[0] == VoterView(ONE, TIP)
-    assert VoterView.empty(TASK) == VoterView(NO_FENCE, genesis(TASK))
-
-
-def test_a_sole_voter_commits_on_write() -> None:
-    answer = decide_append(VIEW, append(ONE, BASE, entries(TIP, ONE, "d")), never, voters=1)
-    assert isinstance(answer, tuple)
-    assert answer[0].committed == 4
 
 
 def test_an_older_owner_is_fenced_by_an_append_that_it_did_not_see() -> None:

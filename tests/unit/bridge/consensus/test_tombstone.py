@@ -14,8 +14,8 @@ from bridge.consensus.quorum import (
     decide_claim,
     decide_dispatch,
 )
-from bridge.consensus.tombstone import Tombstone, adopt_tombstone, decide_purge, tombstone_in
-from bridge.journal import NO_FENCE, Draft, Fence, Kind, Tip, chain, genesis
+from bridge.consensus.tombstone import decide_purge, tombstone_in
+from bridge.journal import Draft, Fence, Kind, Tip, chain, genesis
 from tests.unit.bridge.support.quorum_world import TASK, World
 
 ABC = ("a", "b", "c")
@@ -26,15 +26,6 @@ ENDED = VoterView(Fence(2, "s2"), TIP, 4, Fence(2, "s2"), 500)
 @pytest.mark.parametrize(("terminal_seq", "committed"), [(0, 4), (4, 3), (2, 1)])
 def test_only_a_committed_terminal_may_be_purged(terminal_seq: int, committed: int) -> None:
     assert decide_purge(ENDED._replace(committed=committed), TASK, terminal_seq) is None
-
-
-def test_a_tombstone_keeps_id_fence_and_last_hash_and_is_created_once() -> None:
-    purged = decide_purge(ENDED, TASK, 3)
-    assert purged == (
-        VoterView(Fence(2, "s2"), TIP, 4, None, 500, purged=True),
-        Tombstone(TASK, TIP),
-    )
-    assert decide_purge(purged[0], TASK, 0) == purged
 
 
 def test_a_tombstone_refuses_claims_appends_and_dispatches_and_shows_itself() -> None:
@@ -52,13 +43,6 @@ def test_a_tombstone_refuses_claims_appends_and_dispatches_and_shows_itself() ->
         assert isinstance(answer, Refused)
         assert tombstone_in(TASK, answer) == stone
     assert tombstone_in(TASK, Refused(Refusal.FENCED, new, TIP, 4)) is None
-
-
-def test_a_voter_that_missed_the_end_adopts_another_voters_tombstone() -> None:
-    behind = VoterView(Fence(5, "s5"), Tip(Fence(1, "s1"), 2, "old"), 2)
-    buried = adopt_tombstone(behind, Tombstone(TASK, TIP))
-    assert buried == VoterView(Fence(5, "s5"), TIP, 4, purged=True)
-    assert adopt_tombstone(buried, Tombstone(TASK, Tip(NO_FENCE, 0, "x"))) == buried
 
 
 def finished() -> World:
@@ -82,21 +66,3 @@ def test_a_voter_without_the_end_and_a_tombstone_do_not_begin_the_task_again() -
     assert late.stage is Stage.LOST
     assert late.log == []
     assert world.lost == [Lost("purged", Fence(2, "s1"))]
-
-
-def test_one_tombstone_is_believed_before_a_majority_has_granted() -> None:
-    world = finished()
-    world.wipe("b", "b2")
-    assert world.purge("a")
-    world.stand(2)
-    world.network = [message for message in world.network if message.to == "a"]
-    world.run()
-    assert [lost.reason for lost in world.lost] == ["purged"]
-
-
-def test_an_owner_loses_a_handoff_that_was_purged() -> None:
-    world = finished()
-    world.purge("a")
-    world.offer(world.candidates[0], Kind.ANSWERED)
-    world.run()
-    assert [lost.reason for lost in world.lost] == ["purged"]

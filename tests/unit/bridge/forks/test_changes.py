@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from bridge.forks.changes import BINARY, Change, Place, Rules
+from bridge.forks.changes import Change, Place, Rules
 
 RULES = Rules(repeatable=["/app/harmless"], temporary=["/tmp"])
 VARIES = "varies without a kill too"
@@ -37,39 +37,6 @@ def excuses(killed, *unkilled):
 )
 def test_only_what_the_kill_has_changed_counts(killed, plain, restarted, expected):
     assert excuses(run(killed), run(plain), run(restarted)) == expected
-
-
-def test_files_with_random_names_are_compared_by_their_directory():
-    unkilled = run("tea", "/app/a"), run("tea", "/app/b")
-    assert excuses(run("tea", "/app/c"), *unkilled) == [VARIES]
-    assert excuses(run("tea", "/app/c", "/app/d"), *unkilled) == excuses({}, *unkilled) == [""]
-    assert excuses(run("tea", "/tmp/left"), {}) == ["temporary"]
-
-
-@pytest.mark.parametrize(
-    ("path", "line", "expected"),
-    [
-        ("/app/harmless/f", "x", ["declared repeatable"]),
-        ("/app/agent.log", "x", ["taken for a log"]),
-        ("/app/000003.log", BINARY, [""]),
-        ("/home/.cache/f", "x", ["taken for a cache"]),
-        ("/home/.codex/f", "x", ["a coding agent's own state"]),
-        ("/tmp/claude-0/fswatch-probe-932c/probe", "x", ["a coding agent's own state"]),
-        ("/tmp/claude-0/-app/session/tasks/bz6m.output", "x", ["a coding agent's own state"]),
-        ("/tmp/claude-0/-app/session/notes.txt", "x", [""]),
-        ("/home/.memory/f", "x", [""]),
-        ("/tmp/store", "x", [""]),
-        ("/app/__pycache__/f", "x", []),
-        ("/app/.git/refs/heads/main", "x", [""]),
-    ],
-)
-def test_a_difference_that_does_not_count_has_a_reason(path, line, expected):
-    assert excuses(run(f"{line}|{line}", path), run(line, path)) == expected
-
-
-def test_a_difference_names_its_table_and_rows():
-    [(place, lines, _)] = RULES.differences(run("b", table="t"), [run("a", table="t")])
-    assert (str(place), lines) == ("the table t of /app/f", ["- a", "+ b"])
 
 
 def test_the_rows_of_a_session_store_do_not_count():

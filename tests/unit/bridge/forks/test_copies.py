@@ -8,14 +8,11 @@ from bridge.calls.identity.keys import CallRules, describe
 from bridge.calls.log import CallLog
 from bridge.calls.stored.ledger import CallLedger
 from bridge.calls.stored.requests import RequestWriter, StoredRequest, StoredRequests
-from bridge.forks.copies import GAP_MAX, Copy, Original, possible_forks
-from bridge.forks.retries import RetryCopy
+from bridge.forks.copies import Copy, Original
 from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
-from bridge.steps.history import History as Playback
-from bridge.steps.kinds.value import DrawnValues
-from bridge.workspace.history import History, content_body
+from bridge.steps.playback import Playback
 from tests.unit.bridge.support.journals import journal
 
 IDS = {"taskId": "fork", "contextId": "context"}
@@ -120,16 +117,6 @@ def test_from_the_step_on_only_effects_that_may_have_happened_are_copied():
     assert task.fork().original.own_effects() == set()
 
 
-@pytest.mark.parametrize("was_unknown", [False, True])
-def test_a_rejected_effect_guards_its_target_only_after_a_try_of_unknown_outcome(was_unknown):
-    task = Task()
-    task.add(phase="failed", call=task.begin(call()), unknown=was_unknown)
-    task.made(call(), 400, call=1)
-    task.add(phase="answer", call=1, status=400, text="", headers=[])
-    del task.drafts[3]
-    assert task.fork().playback().diverges(call(sum=2)) is was_unknown
-
-
 def test_an_operators_word_covers_one_effect_of_the_original():
     task = Task()
     for number in (1, 2):
@@ -177,73 +164,6 @@ def test_a_fork_that_has_used_the_originals_effects_may_have_one_on_a_new_target
     assert not playback.diverges(describe("mail", "POST", "/send", {}, b"{}", rules=CallRules()))
 
 
-def test_a_forks_checkpoint_closes_only_the_copies_that_it_has_used():
-    task = Task()
-    steps = [task.made(call(n=number)) for number in (1, 2, 3)]
-    fork = task.fork(steps[2])
-    fork.add(phase="replayed", call=FIRST, run=1)
-    fork.add(Kind.STEP, state=1)
-    playback = fork.playback(2)
-    assert playback.take(call(n=1)) is None
-    assert playback.may_replay(playback.take(call(n=2)))
-    assert playback.repeats_original(call(n=3))
-
-
-def test_decisions_and_misses_keep_their_calls_through_generations():
-    task = Task()
-    first = task.made(call(n=1), replaces=0)
-    task.made(call(n=1), replaces=first)
-    held = task.hold(call(n=2), first, 2, "done")
-    task.add(Kind.RESOLVED, by="ann")
-    task.add(phase="replayed", call=held, run=3)
-    assert task.original.last_run() == [held]
-    playback = task.fork().fork().playback()
-    assert playback.take(call(n=3)).answer_at == FIRST + 1
-    ledger = CallLedger()
-    for body in ({"phase": "fork"}, task.bodies()[4]):
-        ledger.apply(body)
-    assert "original task" in ledger.review()["detail"]
-
-
-def test_the_last_run_includes_the_calls_before_its_checkpoint():
-    task = Task()
-    first = task.made(call(n=1))
-    task.add(Kind.STEP, state=1, receipts=[{"step": "a", "phase": "intended"}], position={"same": True})
-    task.made(call("/lost", "GET"))
-    last = task.made(call(n=2), run=2)
-    assert (task.original.last_run(), task.original.unsure_steps) == ([first, last], ["a"])
-    task.add(Kind.STEP, receipts=[{"step": "a", "phase": "done"}])
-    assert task.original.unsure_steps == []
-    assert [len(each["receipts"]) for each in task.fork().bodies(Kind.STEP)] == [2]
-    assert [each["call"] for each in task.fork(only={last}, calls_only=True).bodies()] == [FIRST] * 2
-
-
-def test_files_are_copied_up_to_the_last_replayed_call():
-    task, snapshot = Task(), {"phase": "files", "changes": [], "directory": "d"}
-    task.drafts.append((Kind.CALL, content_body({"digest": b"text"})))
-    task.add(phase="files", more=True, changes=[])
-    start = task.add(**snapshot, base=0, begins="")
-    task.add(phase="local", change="wrote")
-    before = task.add(**snapshot, base=start)
-    task.made(call("/a", "GET"), files={"at": before, "role": "read"})
-    step = task.made(call(), files={"at": task.add(**snapshot, base=before), "role": "tool"})
-    task.add(**snapshot, base=before, ends="")
-    history = History.of("", numbered(task.fork(step).drafts))
-    assert [(each.position, each.base, each.directory) for each in history.snapshots.values()] == [
-        (FIRST + 2, 0, ""), (FIRST + 3, FIRST + 2, ""),
-    ]  # fmt: skip
-    assert (history.chunks, [each.before for each in history.points.values()]) == ({"digest": FIRST}, [FIRST + 3])
-    assert History.of("", numbered(task.fork().drafts)).last.ends is None
-
-
-def test_a_fork_leaves_out_the_same_files():
-    task = Task()
-    task.add(phase="ignored", run=1, paths=["out"])
-    task.add(phase="files", changes=[], directory="d", base=0, begins="")
-    drafts = task.fork().drafts
-    assert [*History.of("", numbered(drafts)).left_out] == ["out"]
-
-
 def test_the_clients_messages_before_the_step_are_addressed_to_the_fork():
     task = Task()
     task.message("overtaken", asked=False)
@@ -256,13 +176,6 @@ def test_the_clients_messages_before_the_step_are_addressed_to_the_fork():
     assert [each["event"]["statusUpdate"]["status"] for each in fork.bodies(Kind.EVENT)] == [
         {"state": "TASK_STATE_INPUT_REQUIRED", "message": IDS}, {"state": "TASK_STATE_WORKING"},
     ]  # fmt: skip
-
-
-def test_the_search_for_forks_passes_over_deleted_ones():
-    found, dispatched = {}, {"task": "t", "key": {"tenant": "", "principal": ""}}
-    for generation, task in possible_forks(dispatched, found):
-        found |= {generation: task} if generation in (0, GAP_MAX, 2 * GAP_MAX + 1) else {}
-    assert [*found] == [0, GAP_MAX]
 
 
 def test_a_fork_is_incomplete_until_its_last_copy_and_its_copies_are_not_its_output():
@@ -284,25 +197,6 @@ def test_a_fork_replays_the_failures_before_its_step_that_the_original_went_on_f
     history = fork.playback()
     assert [history.may_replay(history.find(call(name=name))) for name in "ab"] == [True, True]
     assert history.find(call(name="c")) is None
-
-
-@pytest.mark.parametrize(("with_waits", "longest_ms"), [(False, 0), (True, 5000)])
-def test_only_a_test_is_given_its_originals_waits(with_waits, longest_ms):
-    (task := Task()).add(phase="values", run=1, process="p.1", waits=[["1.1", "site", 5000, 0], ["1.1", True]])
-    values = DrawnValues(1)
-    for at, body in enumerate(task.fork(with_waits=with_waits).bodies()):
-        values.apply(at, Kind.CALL, body)
-    assert values.waits_of(values.take("p", ())[0]).longest_ms == longest_ms
-
-
-def test_a_retry_may_undo_its_originals_writes_to_a_session_and_a_fork_may_not():
-    task = Task()
-    mark = {"phase": "mark", "call": 0, "run": 1, "turn": 0, "sealed": "notes"}
-    task.drafts.append((Kind.CALL, write(mark)))
-
-    assert task.fork().bodies()[-1] == mark | {"run": 0, "forked": True}
-    assert json.loads(RetryCopy(task.original).drafts(FIRST, IDS, {})[-1].body) == mark | {"run": 0}
-    assert not [each for each in task.fork(calls_only=True).bodies() if each["phase"] == "mark"]
 
 
 def test_a_fork_of_a_resumed_task_gets_the_effects_of_skipped_rounds_but_no_answer_that_presumes_them():

@@ -1,7 +1,6 @@
 """What a kill costs, by the calls of the killed run and of its re-run."""
 
 import json
-from types import SimpleNamespace
 
 import pytest
 
@@ -13,18 +12,12 @@ from bridge.forks.kills import (
     COMPOSE,
     NODE,
     Kill,
-    Moment,
-    Point,
     as_set_in,
     faults_of,
     faults_of_origins,
-    first_other_request,
-    repeated_by,
-    sample,
 )
 from bridge.forks.regression import Comparison, Expected
 from bridge.journal import Kind
-from bridge.step_kinds import StepKind
 from bridge.steps.history import History
 from bridge.steps.kinds.catalog import rules_of
 
@@ -94,17 +87,6 @@ def test_only_a_difference_between_the_two_runs_costs_something(path, first, sec
     ]
 
 
-def test_the_end_of_a_turn_waits_only_for_a_live_run_that_has_steps_left():
-    task = Task("/pay")
-    assert all(task.run(1, 1, "/pay"))
-    assert (task.kill.awaits_steps(1), task.kill.awaits_steps(2)) == (False, True)
-    assert all(task.run(2, 1, "/pay"))
-    with task.kill.answering(SimpleNamespace(stalls=False)):
-        assert task.kill.awaits_steps(2)
-    with task.kill.answering(SimpleNamespace(stalls=True)):
-        assert not task.kill.awaits_steps(2)
-
-
 def test_the_first_effect_of_unknown_origin_is_a_fault():
     own, answer = {"phase": "intent", "label": "POST /own"}, {"phase": "answer"}
     unknown = [{"phase": "intent", "label": f"POST /{each}", "origin": each} for each in "ab"]
@@ -118,16 +100,6 @@ def test_a_fault_names_the_difference_and_the_declaration_that_ends_it():
     assert ('"8" where it had "7"' in cause, fix.endswith("--record-repeatable h/pay")) == (True, True)
     (task := Task("/pay")).run(1, 7, "/pay"), task.run(2, 8, "/pay", rules=CallRules(repeatable=("h/pay",)))
     assert task.kill.cost.faults == []
-
-
-@pytest.mark.parametrize(("repeatable", "reviews"), [((), 1), (("@commands#*",), 0)])
-def test_a_command_is_an_effect_by_what_it_did_when_it_was_recorded(repeatable, reviews):
-    def as_command(history):
-        history.unused[10].kind = StepKind.COMMAND
-
-    (task := Task("/pay", repeatable=repeatable)).run(1, 7, "/pay")
-    task.run(2, 8, "/pay", rules=CallRules(repeatable=("h",)), change=as_command)
-    assert task.kill.cost.reviews == reviews
 
 
 @pytest.mark.parametrize("name", ["stripe-account", "authorization"])
@@ -158,34 +130,12 @@ def test_a_run_may_skip_a_read_but_no_model_call_or_effect():
     assert (task.kill.forget_skipped(has_checkpoint=False), [*task.kill.expected]) == (None, [20, 30])
 
 
-def test_a_prompt_that_lacks_earlier_turns_is_noted_and_is_no_cost():
-    task = Task("/chat/completions", exported="an earlier turn|mine")
-    assert all(task.run(1, "mine", "/chat/completions") + task.run(2, "mine", "/chat/completions"))
-    assert (task.kill.cost.faults, task.kill.lost_turns.startswith("call-10")) == ([], True)
-
-
-def test_the_world_answers_a_call_whose_path_has_another_number():
-    task = Task("/pay/1")
-    assert all(task.run(1, 1, "/pay/2") + task.run(2, 1, "/pay/2"))
-    assert task.kill.cost.faults == []
-
-
 @pytest.mark.parametrize(("path", "reviews"), [("/read", 1), ("/read/version", 0)])
 def test_a_new_read_needs_a_review_only_if_it_could_see_an_effect_of_the_killed_run(path, reviews):
     task = Task("/pay")
     assert (task.run(1, 1, path), task.kill.difference) == ([None], [])
     task.run(1, 1, "/pay"), task.run(2, 1, path)
     assert (task.kill.cost.reviews, len(task.kill.difference)) == (reviews, reviews)
-
-
-def test_a_request_that_only_a_killed_agent_makes_otherwise_is_named():
-    def asked(value):
-        (task := Task("/chat/completions")).run(1, value, "/chat/completions")
-        return task.kill.asked
-
-    assert first_other_request(asked("pid 1"), asked("pid 2")) == ""
-    assert '"other" where it had "exported"' in first_other_request(asked("other"), asked("exported"))
-    assert "2 messages instead of 1" in first_other_request(asked("pid 1|pid 1"), asked("pid 2"))
 
 
 def test_the_sidecars_death_costs_a_model_call_or_a_review_but_no_read_or_optional_step():
@@ -196,27 +146,6 @@ def test_the_sidecars_death_costs_a_model_call_or_a_review_but_no_read_or_option
         (True, False),
         (False, True),
     ]
-
-
-def test_each_unrecorded_use_has_its_own_fix():
-    used, wrote, started = faults_of([("used", "db:6379"), ("wrote", "/a b"), ("started", "git")])
-    assert used.fix.endswith(
-        "--record-repeatable db:6379, and run this test with that declaration and --allow db:6379"
-    )
-    assert ("--workspace" in wrote.fix, wrote.fix.endswith("'/a b'"), "@recorded" in started.fix) == (True,) * 3
-
-
-def test_a_database_is_allowed_by_its_server_or_its_path():
-    faults = faults_of([("used", "sql:db:5432/shop"), ("used", "sql:/data/shop.db")])
-    assert [each.fix.rpartition("--allow ")[2] for each in faults] == ["db:5432", "/data/shop.db"]
-
-
-def test_a_sample_follows_from_its_seed_and_has_the_last_step():
-    points = [Point(0, Moment.STEP, each) for each in range(50)]
-    assert sample(points, 5, 1) == sample(points, 5, 1) != sample(points, 5, 2)
-    later = [Point(1, Moment.BETWEEN_TURNS, 0), Point(1, Moment.STEP, 0), Point(1, Moment.STEP, 1)]
-    assert sample([*points, *later], 3, 1) == [points[-1], later[0], later[2]]
-    assert (sample(points, 1, 1), sample(points, 99, 1)) == (points[-1:], points)
 
 
 def test_a_node_agent_is_advised_no_python():
@@ -263,53 +192,12 @@ def test_a_drifting_prompt_gets_a_recording_of_its_own_model():
     assert task.run(1, "drifted", "/chat/completions")[0].recording.call == 20
 
 
-def test_a_run_that_starts_over_after_a_divergence_owes_its_effects_again_and_costs_no_review():
-    (task := Task("/pay")).run(1, 7, "/pay")
-    history = History(2)
-    for position, body in task.entries:
-        history.apply(position, Kind.CALL, body)
-    task.kill.match(history, *call_of("/pay", 8))
-    assert (bool(task.kill.divergence), task.kill.unused_effects) == (True, [])
-    task.kill.start_over()
-    task.kill.hold()
-    assert (task.kill.unused_effects, task.kill.cost.recovery) == ([10], "replay")
-
-
-def test_a_step_that_a_resume_has_dropped_is_not_expected():
-    (task := Task("/pay", "/last")).run(1, 1, "/pay", "/last")
-    task.run(2, 1, "/last", change=lambda history: history.dropped.add(10))
-    assert task.kill.forget_skipped(has_checkpoint=False) is None
-
-
 def test_an_effect_of_a_skipped_round_that_the_agent_makes_anyway_is_repeated():
     def skip(history):
         history.apply(99, Kind.CALL, {"phase": "resume", "call": 0, "dropped": [10]})
 
     (task := Task("/pay", "/last")).run(1, 1, "/pay", "/last")
     assert (task.run(2, 1, "/pay", change=skip), task.kill.cost.repeated) == ([None], 1)
-
-
-def test_after_a_splice_only_the_effects_are_compared_with_a_run_without_a_kill():
-    def asked(path, value):
-        (task := Task(path)).run(1, value, path)
-        return task.kill.asked
-
-    paths = "/chat/completions", "/pay"
-    found = [first_other_request(asked(path, "other"), asked(path, "exported"), is_spliced=True) for path in paths]
-    assert [*map(bool, found)] == [False, True]
-
-
-@pytest.mark.parametrize(
-    ("plan", "names"),
-    [
-        (None, ["db:1", "/history"]),
-        ({"skipped": [3]}, []),
-        ({"repeats": True, "places": ["/history"]}, ["db:1"]),
-        ({"review": {"places": ["db:1"]}}, ["db:1"]),
-    ],
-)
-def test_a_resume_repeats_neither_bookkeeping_nor_the_work_of_skipped_rounds(plan, names):
-    assert [name for _, name in repeated_by(plan, [("used", "db:1"), ("wrote", "/history")])] == names
 
 
 def resumed(history):

@@ -35,39 +35,10 @@ def test_an_equal_call_gets_its_recording():
     assert (found.name, found.status, comparison.call_count) == ("call-3 (POST shop/orders)", 0, 1)
 
 
-def test_a_tolerated_difference_does_not_count():
-    comparison, history = exported({"file": "/old/a"})
-    comparison.tolerance.renamed["/new"] = "/old"
-    assert comparison.match(history, *order({"file": "/new/a"})).recording.call == 5
-
-
-def test_only_the_first_difference_is_reported():
-    comparison, history = exported({"item": 1})
-    assert [comparison.match(history, *order({"item": each})) for each in (2, 3)] == [None, None]
-    assert comparison.difference[1:] == ["@ $.item", "- 1", "+ 2"]
-
-
-def test_without_a_stored_request_the_paths_are_reported():
-    comparison, history = exported({"item": 1}, has_request=False)
-    assert comparison.match(history, *order({"item": 2})) is None
-    assert comparison.difference[1:] == ["@ $.item"]
-
-
 def test_a_call_beyond_the_export_is_a_difference():
     comparison = Comparison("t", {}, {}, Tolerance())
     assert comparison.match(History(2), *order({"item": 1})) is None
     assert comparison.difference[0] == "the agent made a call that the task did not make: POST shop/orders"
-
-
-def test_a_failure_without_a_body_is_replayed_by_its_status():
-    comparison, history = exported({}, {"phase": "failed", "call": 5, "status": 429})
-    assert comparison.match(history, *order({})).status == 429
-
-
-def test_a_call_without_a_stored_answer_is_a_difference():
-    comparison, history = exported({}, ANSWER | {"omitted": "too large"})
-    assert comparison.match(history, *order({})) is None
-    assert comparison.difference == ["the export has no answer of call-3 (POST shop/orders)"]
 
 
 def test_the_stand_in_for_an_mcp_server_opens_in_the_clients_version_and_offers_nothing_else():

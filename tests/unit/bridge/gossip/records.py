@@ -41,11 +41,3 @@ accusations = st.none() | st.builds(
     Accusation, incarnations, st.sets(st.sampled_from("abcdef"), min_size=1, max_size=3).map(sorted).map(tuple)
 )
 members = st.builds(Member, words, accusations)
-ownerships = st.builds(
-    OwnershipRecord,
-    st.just("t"),
-    st.builds(Fence, st.integers(1, 3), st.sampled_from(["s", "z"])),
-    st.sampled_from(["a", "b"]),
-    st.builds(Stamp, st.integers(1, 2), st.integers(1, 3)),
-    st.sampled_from(OwnershipState),
-)

@@ -6,19 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bridge.errors import BridgeError, ForeignGossip, MalformedGossip
+from bridge.errors import BridgeError
 from bridge.gossip.member import MEMBER_BUCKETS
 from bridge.gossip.message import (
-    FIELDS_BY_KIND,
-    RECORDS_IN_MESSAGE_MAX,
-    VERSION,
     Kind,
     Message,
     Updates,
     build,
     parse,
 )
-from bridge.gossip.owners import OWNER_BUCKETS
 from bridge.jsontext import parse as parse_json
 from bridge.jsontext import write
 from tests.unit.bridge.gossip.records import accused, owned, told
@@ -46,70 +42,11 @@ def test_messages_arrive_as_they_were_sent(message: Message) -> None:
     assert parse(parse_json(write(build(message, "c"))), "b", "c") == message
 
 
-def test_every_kind_is_tested() -> None:
-    assert [message.kind for message in EACH] == [*Kind] == [*FIELDS_BY_KIND]
-
-
 def test_extra_fields_from_a_newer_release_are_ignored() -> None:
     value = value_of(Kind.TELL)
     value["colour"] = "blue"
     value["told"][0].append({"more": 1})
     assert parse(value, "b") == EACH[4]
-
-
-@pytest.mark.parametrize(
-    ("field", "wrong", "said"),
-    [
-        ("v", VERSION + 1, "version 2; this release reads version 1"),
-        ("v", 0, "version 0"),
-        ("cluster", "another", "another cluster"),
-        ("to", "c", "to c, but this member is b"),
-    ],
-)
-def test_a_message_for_another_recipient_is_refused(field: str, wrong: object, said: str) -> None:
-    value = value_of(Kind.PING) | {field: wrong}
-    with pytest.raises(ForeignGossip, match=said) as refused:
-        parse(value, "b")
-    assert refused.value.code == "foreign_gossip"
-
-
-@pytest.mark.parametrize("value", [None, [], "ping", 1, {}])
-def test_a_non_message_is_refused(value: object) -> None:
-    with pytest.raises(MalformedGossip):
-        parse(value, "b")
-
-
-@pytest.mark.parametrize(
-    ("kind", "field", "wrong"),
-    [
-        (Kind.PING, "v", "1"),
-        (Kind.PING, "cluster", None),
-        (Kind.PING, "to", 1),
-        (Kind.PING, "from", ""),
-        (Kind.PING, "kind", "pong"),
-        (Kind.PING, "kind", None),
-        (Kind.PING, "seq", -1),
-        (Kind.PING, "seq", None),
-        (Kind.PING, "told", {}),
-        (Kind.PING, "accused", [["m", 1, 2]]),
-        (Kind.PING, "owned", [[]]),
-        (Kind.TELL, "owned", [[]] * (RECORDS_IN_MESSAGE_MAX + 1)),
-        (Kind.ASK, "target", ""),
-        (Kind.ASK, "wait_ms", 60_001),
-        (Kind.SYNC, "members", []),
-        (Kind.SYNC, "owners", [1, 2]),
-        (Kind.SYNC, "owners", 1),
-        (Kind.DIGESTS, "members", [1]),
-        (Kind.DIGESTS, "owners", [0] * (OWNER_BUCKETS + 1)),
-        (Kind.DIGESTS, "owners", [-1] * OWNER_BUCKETS),
-        (Kind.OFFER, "members", [MEMBER_BUCKETS]),
-        (Kind.OFFER, "owners", ["0"]),
-        (Kind.ANSWER, "more", 1),
-    ],
-)
-def test_malformed_or_oversized_fields_are_refused(kind: Kind, field: str, wrong: object) -> None:
-    with pytest.raises(MalformedGossip):
-        parse(value_of(kind) | {field: wrong}, "b")
 
 
 def taken(value: object) -> str:

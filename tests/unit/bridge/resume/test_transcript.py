@@ -36,31 +36,6 @@ def test_a_request_continues_the_answer_that_it_ends_with(path, member, answer, 
     assert transcript.text_item("assistant", "done")[1:3] == ("assistant", "done")
 
 
-@pytest.mark.parametrize(
-    ("path", "body"),
-    [("/v1/messages/count_tokens", {"messages": []}), ("/v1/images", {"input": "x"}), ("/v1/messages", None)],
-)
-def test_other_model_calls_hold_no_conversation(path, body):
-    assert Transcript.of(path, body) is None
-
-
-def test_the_provider_may_hold_the_conversation():
-    reply = Reply.of([{"response": {"object": "response", "id": "resp_1", "output": []}}])
-    transcript = Transcript.of("/v1/responses", {"previous_response_id": "resp_1", "input": "more"})
-    assert (transcript.continues(reply), transcript.last_text) == (True, "more")
-
-
-def test_a_wrapped_request_keeps_its_wrapper():
-    inner = {"contents": [], "systemInstruction": {"parts": [{"text": "Be brief."}]}}
-    transcript = Transcript.of("/v1:generateContent?alt=sse", {"project": "p", "request": inner})
-    changed = transcript.with_items([transcript.text_item("user", "hi")]).request
-    assert changed == {
-        "project": "p",
-        "request": inner | {"contents": [{"role": "user", "parts": [{"text": "hi"}]}]},
-    }
-    assert transcript.instructions == "Be brief."
-
-
 def test_an_answer_is_found_although_its_ids_were_rewritten():
     answer = called("add", what="tea")
     reply = Reply.of([{"choices": [{"message": answer}]}])

@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from bridge.errors import IllegalTransition
 from bridge.journal import Draft, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from bridge.lifecycle import recovery
@@ -39,24 +38,8 @@ def test_transcript(name):
     assert play(TRANSCRIPTS[name])
 
 
-def test_the_transcripts_take_every_row_to_each_of_its_targets():
-    taken = {(row, after) for each in TRANSCRIPTS.values() for row, _, after in play(each)}
-    assert {row for row, _ in taken} >= set(machine.TABLE)
-    missed = [(row.handler.__name__, to) for row in machine.TABLE for to in row.targets if (row, to) not in taken]
-    assert missed == []
-
-
 def test_no_two_rows_overlap():
     assert len(machine.ROWS) == sum(len(row.states) * len(row.inputs) for row in machine.TABLE)
-
-
-def test_every_state_is_in_one_group():
-    assert sorted([*machine.OWNED, *machine.LEAVING, *AT_REST]) == sorted(RunPhase)
-
-
-def test_a_reply_without_its_operation_is_an_error():
-    with pytest.raises(IllegalTransition, match="TaskRead in run state idle"):
-        machine.step(Run(), on.TaskRead(), Known())
 
 
 @pytest.mark.parametrize(

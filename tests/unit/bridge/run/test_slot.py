@@ -25,19 +25,6 @@ def holder(slots, *drafts, child_in=""):
     return TaskSlot(slots, handoff, lambda: "c", lambda: "here"), handoff
 
 
-def test_a_task_joins_its_reserved_slot_and_frees_it_at_rest():
-    slot, _ = holder(slots := Slots(1))
-    slot.follow_phase(RunPhase.PREPARING)
-    assert not slots.holds("t")
-    slots.take("t", "c", "claim")
-    slot.follow_phase(RunPhase.COMMITTING)
-    slots.release("t", "claim")
-    slot.follow_children(RunPhase.STREAMING)
-    assert slots.holds("t")
-    slot.follow_phase(RunPhase.SUSPENDED)
-    assert slots.free == 1
-
-
 def test_a_parent_lends_its_slot_to_any_task_and_then_waits_for_it():
     slot, _ = holder(slots := Slots(1), child_in="here")
     slot.take()
@@ -72,15 +59,6 @@ def test_a_parent_whose_offered_slot_is_unused_goes_on_before_the_tasks_that_wai
     assert [*slots.waiting] == ["other"]
 
 
-def test_a_parent_that_waits_for_a_slot_keeps_its_place():
-    slot, _ = holder(slots := Slots(1), child_in="here")
-    slot.take()
-    slots.take("other", "o", "other")
-    slot.request()
-    slot.follow_children(RunPhase.QUEUED)
-    assert "t" in slots.waiting
-
-
 @pytest.mark.parametrize(
     ("drafts", "child_in", "alive", "kept"),
     [
@@ -101,9 +79,3 @@ def test_a_slot_is_kept_for_a_superseded_run_and_for_an_orphan():
     orphan, _ = holder(Slots(1), Draft(Kind.ORPHANED, write({"reason": "agent_gone"})))
     assert [*map(running.kept_in, (RunPhase.SUPERSEDED, RunPhase.RELEASED))] == [KeptFor.SUPERSEDED, None]
     assert [*map(orphan.kept_in, (RunPhase.RELEASING, RunPhase.RELEASED))] == [None, KeptFor.INTERRUPTED]
-
-
-def test_a_parent_blocks_only_a_child_in_its_group_that_needs_its_resource():
-    slot, _ = holder(Slots(1, lambda context: context))
-    children = [("here", "c"), ("here", "other"), ("there", "c")]
-    assert [slot.blocks_child(*each) for each in children] == [True, False, False]

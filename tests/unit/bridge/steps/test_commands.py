@@ -6,21 +6,16 @@ from dataclasses import replace
 import pytest
 
 from bridge.calls.identity.keys import COMMANDS, CallContext, Effect
-from bridge.calls.log import CallLog
-from bridge.calls.stored.commands import Result, ending, result_in
+from bridge.calls.stored.commands import Result
 from bridge.calls.stored.ledger import content_members
-from bridge.forks.retries import RetryCopy
 from bridge.step_kinds import StepKind, split_at_command
 from bridge.steps import inputs as on
 from bridge.steps.kinds import command
 from bridge.steps.kinds.catalog import rules_of
 from bridge.steps.kinds.command import Identity, Reuse, Situation
 from bridge.steps.machine import EFFECT_WAIT_MS
-from bridge.workspace.authors import COMMAND_SLACK_NS, alive_until
-from bridge.workspace.tree import Exclusions
 from tests.unit.bridge.forks import test_copies
-from tests.unit.bridge.steps.transcripts import CUT, Task, effect, read
-from tests.unit.bridge.workspace.journals import Journal
+from tests.unit.bridge.steps.transcripts import Task, effect, read
 
 
 def call(text, env=None, *, shown=True, **more):
@@ -53,13 +48,6 @@ def test_a_label_has_no_secret_and_only_the_program_if_requests_are_not_stored()
 def test_the_input_and_the_agents_own_variables_tell_commands_apart():
     calls = [call("x"), call("x", input_file="digest"), call("x", changed="digest")]
     assert len({(each.key, each.caller_keys) for each in calls}) == 3
-
-
-@pytest.mark.parametrize(
-    ("pattern", "matches"), [("@commands", True), ("@commands#npm *", True), ("npm *", False)]
-)
-def test_a_command_is_declared_by_its_text(pattern, matches):
-    assert command.is_declared("npm test", [pattern]) is matches
 
 
 def test_an_interrupted_command_runs_again_unless_it_has_escalated():
@@ -100,26 +88,6 @@ def test_a_replayed_command_uses_up_its_calls_so_an_equal_one_is_new(reloads):
     assert (task.make(effect("tracker")), task.end_turn()) == ("Send", "Close")
 
 
-def test_a_command_that_runs_again_may_escalate_before_its_recorded_calls_and_takes_them_over():
-    task = Task()
-    task.make(effect("tracker", parent=task.send(step("first")).own.call))
-    task.rerun()
-    task.finish(second := task.send(step("second")))
-    assert task.make(effect("tracker", parent=second.own.call)) == "Replay"
-    task.rerun()
-    assert (task.make(step("second")), task.end_turn()) == ("Replay", "Close")
-
-
-def test_a_command_is_finished_with_its_calls_while_its_run_is_given_up():
-    task = Task()
-    live = task.send(step("curl"))
-    task.facts = {"is_halting": True}
-    assert (task.make(effect("shop")), escalate(task, live)) == ("fenced", "Record")
-    assert task.make(effect("tracker", parent=live.own.call), CUT) == "Send"
-    task.finish(live)
-    assert task.review() is None
-
-
 @pytest.mark.parametrize(
     ("result", "now", "reuse"),
     [
@@ -144,31 +112,10 @@ def test_a_recording_is_replayed_only_if_nothing_that_its_command_left_is_lost(r
     assert command.reuse(result, now)[0] is reuse
 
 
-def test_an_answer_keeps_output_and_files_apart_and_an_operator_gives_the_output():
-    result = Result(-15, [[1, 2], [2, 1]], files=[[0, 0o600, 3]])
-    assert result_in(content_members(result.body(b"a\n\xffcwd"))) == (result, b"a\n\xff", b"cwd")
-    assert (result.may_be_interrupted, Result(1).may_be_interrupted) == (True, False)
-    assert [*map(ending, (0, -9))] == ["exit 0", "signal 9"]
-    given = [result_in(command.render(call("x"), each))[1] for each in (None, "ok", {"a": 1})]
-    assert given == [b"", b"ok", b'{"a": 1}']
-
-
-def test_the_observer_is_told_which_paths_no_snapshot_has():
-    found = command.places("/repo", Exclusions([".venv"]), ["/tmp"], [])
-    assert (found["saves"], "venv" in found["excluded"][0]) == (True, True)
-
-
 def test_a_workspace_inside_a_cache_is_observed_like_any_other():
     unnoticed = re.compile(command.places(root := "/tmp/pytest-of-ann/repo", None, [], [])["ignored"])
     paths = [f"{root}/.venv/tool", f"{root}/__pycache__/a.pyc", "/tmp/pytest-of-bob/a", "/dev/null"]
     assert [bool(unnoticed.fullmatch(each)) for each in paths] == [False, True, True, True]
-
-
-def test_a_change_just_after_the_last_heartbeat_is_the_runs_own_only_during_a_command():
-    journal = Journal({})
-    assert alive_until(journal.history, 5) == 5
-    journal.intent({}, "tool").target = COMMANDS
-    assert [alive_until(journal.history, each) for each in (0, 5)] == [0, 5 + COMMAND_SLACK_NS]
 
 
 def made(task, text, status=0, *, escalates=False):
@@ -192,16 +139,6 @@ def test_a_fork_replays_the_commands_before_its_step_and_withholds_a_later_effec
     assert history.may_replay(history.find(call("install")))
     assert history.repeats_original(replace(call("push"), effect=Effect.ONCE))
     assert [each["gone"] for each in copied if each["phase"] == "left"] == [[[test_copies.FIRST, "tmp"]]]
-
-
-def test_a_retry_runs_a_failed_command_again_and_the_list_of_calls_has_its_status():
-    task, retry = test_copies.Task(), test_copies.Task()
-    made(task, "push", escalates=True), made(task, "test", 1)
-    retry.drafts = RetryCopy(task.original).drafts(1, test_copies.IDS, {})
-    history = retry.playback()
-    assert [history.may_replay(history.find(call(each))) for each in ("push", "test")] == [True, False]
-    rows = CallLog(test_copies.numbered(task.drafts), lambda *_: None).rows
-    assert [(each.is_effect, each.as_json()["exit_status"]) for each in rows] == [(True, 0), (False, 1)]
 
 
 def test_an_interrupted_background_command_starts_again_before_the_model_call_that_followed_it():

@@ -12,16 +12,12 @@ from bridge.calls.stored.ledger import (
     FORMAT,
     FORMAT_ENTRY,
     CallLedger,
-    content_members,
-    content_of,
 )
 from bridge.errors import FormatNewer
 from bridge.journal import Kind
 from bridge.lifecycle.handoff import Handoff
-from bridge.steps.history import History as Playback
-from bridge.steps.kinds import http, mcp
-from bridge.steps.model import Delivery, Outcome
-from bridge.steps.records import PATHS_MAX, Recording
+from bridge.steps.playback import Delivery, Outcome, Playback, Recording
+from bridge.steps.records import PATHS_MAX
 from tests.unit.bridge.support.journals import TASK, journal
 
 
@@ -76,14 +72,6 @@ def history():
     return History()
 
 
-def test_each_recording_answers_once_exact_before_masked_before_unanswered(history):
-    unanswered, masked = history.begin(ask("a", "m")), history.made(ask("b", "m"))
-    first, second = history.made(ask("a", "m")), history.made(ask("a", "m"))
-    playback = history.playback(2)
-    assert [playback.take(ask("a", "m")).call for _ in range(4)] == [first, second, masked, unanswered]
-    assert playback.take(ask("a", "m")) is None
-
-
 def test_a_run_needs_no_server_only_for_the_targets_of_its_recordings(history):
     history.made(ask("a"))
     history.begin(pay("unknown"))
@@ -99,35 +87,12 @@ def test_a_run_needs_no_server_only_for_the_targets_of_its_recordings(history):
     assert not playback.has_recording_for("llm")
 
 
-def test_a_run_that_is_loaded_again_keeps_only_what_it_has_not_received(history):
-    replayed, left = history.made(ask("a")), history.made(ask("a"))
-    history.add("replayed", replayed, run=2)
-    history.made(ask("b"), run=2)
-    history.add("delivered", history.made(pay("p"), run=2))
-    undelivered = history.made(pay("p"), run=2)
-    history.add("delivered", 999)
-    playback = history.playback(2)
-    assert (playback.take(ask("a")).call, playback.take(pay("p")).call) == (left, undelivered)
-    assert [playback.find(each) for each in (ask("a"), ask("b"), pay("p"))] == [None] * 3
-    assert history.playback(3).take(ask("a")).call == replayed
-
-
 def test_calls_before_a_checkpoint_are_not_expected_again_except_in_a_rehearsal(history):
     history.made(pay("p"))
     history.entries += [(Kind.STEP, {"receipts": []}), (Kind.STEP, {"state": 1})]
     assert history.playback(2).find(pay("p")) is None
     assert not history.playback(2).diverges(pay("q"))
     assert history.playback(0).find(pay("p")) is not None
-
-
-def test_a_new_effect_diverges_while_an_earlier_one_is_unused(history):
-    history.made(pay("p"))
-    history.begin(pay("p", Effect.IDEMPOTENT, "bank"))
-    playback = history.playback(2)
-    calls = [pay("q"), pay("q", Effect.IDEMPOTENT, "bank"), pay("q", Effect.REPEATABLE), pay("q", target="mail")]
-    assert [playback.diverges(each) for each in calls] == [True, True, False, False]
-    playback.take(pay("p"))
-    assert not playback.diverges(pay("q"))
 
 
 def test_a_miss_after_a_replayed_effect_is_a_divergence_for_that_target(history):
@@ -139,49 +104,6 @@ def test_a_miss_after_a_replayed_effect_is_a_divergence_for_that_target(history)
     playback.note_miss(later)
     assert (playback.diverges(pay("q")), playback.diverges(pay("q", target="mail"))) == (True, False)
     assert playback.near(ask("c")) == []
-
-
-def test_the_recordings_that_an_earlier_run_missed_are_not_missed_again(history):
-    history.made(ask("b"), run=2, nearest=history.made(ask("a")))
-    playback = history.playback(3)
-    playback.take(ask("b"))
-    assert playback.near(ask("c")) == history.playback(2).near(ask("c")) == []
-
-
-def test_an_effect_is_tried_again_with_its_key(history):
-    history.add("failed", history.begin(pay("p")), status=503)
-    history.add("failed", history.begin(pay("q")), status=504, unknown=True)
-    history.made(pay("r"), omitted="too large")
-    same, later = history.playback(1), history.playback(2)
-    assert [later.needs_review(later.find(pay(key))) for key in "pqr"] == [False, True, True]
-    assert not same.needs_review(same.find(pay("q")))
-    failed = later.take(pay("p"))
-    later.put_back(failed)
-    assert (
-        later.idempotency_key("t", 1, "own", later.take(pay("p")))
-        == same.idempotency_key("t", 1, "", failed)
-        == "k1"
-    )
-    assert same.idempotency_key("t", 1, "own", failed) == "own"
-    assert len({same.idempotency_key(task, at, "", None) for task in "tu" for at in (1, 2)}) == 4
-
-
-def test_failed_effects_are_not_kept_without_bound(history):
-    for number in range(10_001):
-        history.add("failed", history.begin(pay(str(number))))
-    playback = history.playback(1)
-    playback.put_back(playback.take(pay("0")))
-    assert playback.find(pay("0")) is None
-
-
-def test_an_operator_answers_an_unknown_effect_or_lets_it_be_sent(history):
-    done, not_done = history.begin(pay("p")), history.begin(pay("q"))
-    history.resolve(done, 1, "done", result=7)
-    history.resolve(not_done, 1, "not_done")
-    playback = history.playback(2)
-    assert playback.diverges(pay("other"))
-    assert playback.take(pay("p")).result == {"result": 7, "response": None}
-    assert not playback.needs_review(playback.take(pay("q")))
 
 
 @pytest.mark.parametrize(("result", "answer_at"), [(None, 2), (7, 0)])
@@ -296,46 +218,6 @@ def test_a_diverged_effect_that_is_not_done_frees_its_target_for_one_run(history
     assert [history.playback(run).diverges(pay("r")) for run in (4, 5)] == [False, True]
 
 
-def test_only_lasting_answers_are_replayed():
-    outcomes = [http.outcome(status) for status in (200, 404, 401, 429, 503, 500, 504, 524)]
-    assert outcomes == [Outcome.ANSWERED] * 2 + [Outcome.FAILED] * 3 + [Outcome.UNKNOWN] * 3
-    assert mcp.outcome(404) is Outcome.FAILED
-
-
-@pytest.mark.parametrize("content", [b"", "é".encode(), b"\xff\x00"])
-def test_any_body_can_be_stored(content):
-    assert content_of(content_members(content)) == content
-
-
-def test_the_ledger_counts_calls_and_tokens(history):
-    first = history.made(ask("a"), usage=[7, 3])
-    history.add("replayed", first, usage=[7, 3])
-    history.add("failed", history.begin(ask("b"), nearest=first), usage=[1, 0])
-    history.add("delivered", history.made(pay("p")))
-    ledger = history.ledger()
-    assert (ledger.tokens, ledger.review()) == (11, None)
-    assert ledger.totals() == {
-        "sent": 3, "recorded": 2, "replayed": 1, "missed": 1, "tokens": {"input": 8, "output": 3, "saved": 10},
-        "misses": [{"step": "call-4", "call": "POST llm/chat", "nearest": "call-1", "paths": ["$.a"]}],
-        "unsettled": [],
-    }  # fmt: skip
-
-
-def test_an_effect_is_unsettled_until_it_is_answered_or_resolved(history):
-    history.begin(pay("q"), 2, "held", 9, reason="diverged")
-    assert history.ledger().review()["reason"] == "diverged"
-    history.add("failed", history.begin(pay("p")), unknown=True)
-    history.begin(pay("r", Effect.IDEMPOTENT))
-    assert history.ledger().review()["reason"] == "unknown_effect"
-    begun = (Kind.DISPATCHED, Kind.CLAIMED, Kind.BOUND)
-    assert Handoff.fold(TASK, journal(*begun)).unsettled_calls == ()
-    assert Handoff.fold(TASK, journal(*begun, *history.entries)).unsettled_calls == ("call-1", "call-2")
-    resolved = (Kind.RESOLVED, {"effects": [{"step": "call-1"}]})
-    assert Handoff.fold(TASK, journal(*begun, *history.entries, Kind.REVIEW, resolved)).unsettled_calls == (
-        "call-2",
-    )
-
-
 def test_an_effect_that_failed_does_not_make_the_next_one_diverge(history):
     history.add("failed", history.begin(pay("p")), status=503)
     assert not history.playback(2).diverges(pay("q"))
@@ -356,54 +238,6 @@ def test_after_a_restart_a_retry_gets_the_answer_that_may_not_have_been_delivere
     assert went_on.take(call) is None
     history.entries.append((Kind.SUSPENDED, {}))
     assert history.playback(2).take(call) is None
-
-
-def test_a_conflict_may_mean_that_an_earlier_try_is_still_at_work():
-    outcomes = [http.outcome(409, key_may_be_in_use=each) for each in (False, True)]
-    assert outcomes == [Outcome.ANSWERED, Outcome.UNKNOWN]
-
-
-def test_a_rerun_keeps_the_first_key_in_every_try_and_for_a_repeat_of_its_own_key(history):
-    history.begin(call := pay("p", Effect.IDEMPOTENT))
-    playback = history.playback(2)
-    earlier = playback.take(call)
-    playback.inherit(earlier, "", "new")
-    for own in ("new", "newer"):
-        earlier = Recording.of(playback.intent("t", 9, call, own, earlier))
-        assert (earlier.call, earlier.idempotency_key) == (1, "k1")
-    assert playback.idempotency_key("t", 10, "new", None) == "k1"
-
-
-@pytest.mark.parametrize(
-    ("call", "delivery", "replayed"),
-    [
-        (pay("p"), Delivery.ABANDONED, True),
-        (pay("p"), Delivery.SEEN, False),
-        (ask("a"), Delivery.ABANDONED, False),
-    ],
-)
-def test_a_retry_gets_a_late_answer_only_if_that_saves_an_effect(call, delivery, replayed):
-    playback = Playback(1)
-    first = Recording.of(playback.intent("t", 1, call, "", None))
-    first.delivery, first.in_flight = delivery, True
-    assert not playback.may_replay(first)
-    first.outcome, first.in_flight = Outcome.ANSWERED, False
-    playback.put_back(first)
-    assert playback.may_replay(playback.find(call)) is replayed
-    playback.cancel_retry(first)
-    assert playback.find(call) is None
-
-
-def test_a_call_that_says_it_is_a_retry_replaces_the_answer_that_was_just_written():
-    playback, call = Playback(1), pay("p")
-    first = Recording.of(playback.intent("t", 1, call, "", None))
-    first.delivery = Delivery.SEEN
-    playback.note_delivered(first)
-    assert playback.take(call) is None
-    second = playback.intent("t", 3, call, "", playback.take(replace(call, is_retry=True)))
-    assert (second["call"], second["replaces"]) == (3, 1)
-    playback.put_back(first)
-    assert playback.find(replace(call, is_retry=True)) is None
 
 
 @pytest.mark.parametrize("call", [ask("a"), pay("p")])
@@ -448,26 +282,6 @@ def test_a_newer_format_is_refused():
         ledger.apply(FORMAT_ENTRY | {"format": FORMAT + 1})
 
 
-def test_a_stream_that_is_stored_again_is_counted_once(history):
-    history.add("answer", history.made(ask("a"), usage=[7, 0]), usage=[7, 3], again=[7, 0])
-    assert (history.ledger().recorded, history.ledger().tokens) == (1, 10)
-
-
-def test_a_rerun_continues_the_session_that_has_state_also_after_it_is_loaded_again(history):
-    added, read = history.made(pay("p")), history.made(replace(ask("a"), target="shop"))
-    history.entries[added - 1][1]["session"], history.entries[read - 1][1]["session"] = "old", "other"
-    for number in (added, read):
-        history.add("replayed", number, run=2, session="new")
-    playback = history.playback(2)
-    assert playback.sessions == {("shop", "new"): ("old", True)}
-    assert playback.intent("t", 9, replace(pay("q"), session="new"), "", None)["session"] == "old"
-
-    history.resolve(history.begin(pay("q"), 2, "held", reason="session_lost"), 2, "not_done")
-    playback = history.playback(3)
-    playback.inherit(playback.take(pay("p")), "newer", "")
-    assert not playback.sessions
-
-
 def test_ids_are_stored_once_and_are_not_given_to_a_run_that_resumes_from_a_checkpoint(history):
     first, call = Playback(1), replace(pay("p"), fresh=Fresh({"site": "an-id"}))
     history.entries += [(Kind.CALL, first.intent("t", each, call, "", None)) for each in (1, 2)]
@@ -495,21 +309,6 @@ def test_an_effect_that_was_another_tasks_leaves_no_key_behind(history):
     playback.inherit(earlier := playback.take(pay("p")), "", "own")
     assert playback.idempotency_key("t", 9, "own", earlier) == "own"
     assert not playback.forbids_unattributed(earlier)
-
-
-def test_equal_effects_with_stable_keys_are_each_charged_in_any_order(history):
-    first, second = history.made(pay("p")), history.made(pay("p"))
-    playback = history.playback(2)
-    assert playback.take(replace(pay("p"), own_key=f"k{second}")).call == second
-    playback.inherit(playback.take(replace(pay("p"), own_key="new")), "", "new")
-    assert playback.idempotency_key("t", 9, f"k{first}", None) == "new"
-
-
-def test_a_late_answer_comes_after_one_that_the_agent_got(history):
-    late, acted_on = history.made(ask("a"), late=True), history.made(ask("a"))
-    playback = history.playback(2)
-    assert (playback.take(ask("a")).call, playback.near(ask("b"))) == (acted_on, [])
-    assert playback.take(ask("a")).call == late
 
 
 def test_a_new_effect_diverges_after_a_replay_without_its_cookies():

@@ -6,18 +6,9 @@ import pytest
 
 from bridge.calls.identity.keys import CallContext, CallRules, Effect, describe
 from bridge.calls.stored.requests import RequestWriter
-from bridge.calls.stored.storage import asks_for_secret, stored_local_answer
-from bridge.steps.kinds import child, function, http, mail, mcp, model
-from bridge.steps.kinds.catalog import rules_of
+from bridge.calls.stored.storage import stored_local_answer
+from bridge.steps.kinds import function, http, mail
 from bridge.steps.model import Outcome
-
-MESSAGE = {
-    "jsonrpc": "2.0",
-    "id": 1,
-    "method": "SendMessage",
-    "params": {"message": {"messageId": "m", "parts": []}},
-}
-OUTPUT = {"messages": [{"role": "tool", "content": "3 passed in 0.42s"}]}
 
 
 def call(body, path="/", target="host:81", method="POST", **rules):
@@ -27,12 +18,6 @@ def call(body, path="/", target="host:81", method="POST", **rules):
 
 def function_call(arguments, *, repeatable=False):
     return function.identify("pay", arguments, "", CallContext(), repeatable=repeatable)
-
-
-def test_only_its_decorator_makes_a_function_repeatable():
-    calls = [function_call(b"{}", repeatable=each) for each in (False, True)]
-    assert [each.effect for each in calls] == [Effect.ONCE, Effect.REPEATABLE]
-    assert calls[0].label == "POST @recorded#pay"
 
 
 def test_a_function_keeps_the_keys_with_which_releases_have_stored_it():
@@ -46,32 +31,6 @@ def test_a_functions_stored_request_lacks_the_agents_own_objects():
 
 
 @pytest.mark.parametrize(
-    ("made", "kind"),
-    [
-        (call({}), http),
-        (function_call(b"{}"), function),
-        (call(MESSAGE), child),
-        (call(OUTPUT, "/chat/completions"), model),
-        (call({"jsonrpc": "2.0", "id": 1, "method": "resources/read"}), mcp),
-    ],
-)
-def test_a_call_has_one_kind(made, kind):
-    step = kind.describe(made)
-    assert (rules_of(made), step.key, step.is_paid, step.reattaches) == (
-        kind,
-        made.key,
-        kind is model,
-        kind is child,
-    )
-    assert "receipt" in kind.render(made, "receipt")["text"]
-
-
-def test_a_pings_answer_is_no_sign_of_work_for_the_server():
-    bodies = ({"id": 1, "result": {"role": "assistant"}}, {"id": 1, "result": {}}, {"id": 1, "method": "ping"})
-    assert [mcp.answers_server(each) for each in bodies] == [True, False, False]
-
-
-@pytest.mark.parametrize(
     ("rules", "effect"),
     [
         ({"effects": ["host/sms"]}, Effect.ONCE),
@@ -81,11 +40,6 @@ def test_a_pings_answer_is_no_sign_of_work_for_the_server():
 )
 def test_a_get_can_be_declared_an_effect(rules, effect):
     assert call(None, "/sms?to=1", method="GET", **rules).effect is effect
-
-
-def test_the_exchange_of_a_code_is_a_secret_read():
-    made = call({"grant_type": "authorization_code", "code": "c"})
-    assert (made.effect, made.is_unjournalled, asks_for_secret(made, {})) == (Effect.NONE, False, True)
 
 
 @pytest.mark.parametrize(

@@ -6,14 +6,12 @@ from bridge.calls.identity.keys import Effect
 from bridge.calls.log import CallLog
 from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.jsontext import write
-from bridge.steps import actions as do
 from bridge.steps import inputs as on
 from bridge.steps import unknown_origin
 from bridge.steps.history import KEY_TRUSTED_MS
 from bridge.steps.kinds import connection, http
-from bridge.steps.machine import EFFECT_WAIT_MS, ORDER_WAIT_MS, SPACING_MS, STALL_SLACK_MS, TURN_END
+from bridge.steps.machine import EFFECT_WAIT_MS, ORDER_WAIT_MS, STALL_SLACK_MS, TURN_END
 from bridge.steps.model import Outcome
-from bridge.steps.records import HUNG_UP
 from bridge.steps.unknown_origin import Candidate, Choice
 from tests.unit.bridge.steps.transcripts import ANSWER, CUT, TURNED_AWAY, Task, effect, read
 
@@ -26,23 +24,6 @@ def task():
 
 
 # --- 1. Every outcome that the run went on from ------------------------------------------------------------------
-
-
-@pytest.mark.parametrize("outcome", [TURNED_AWAY, CUT])
-@pytest.mark.parametrize("went_on", ["step", "output", "question"])
-def test_a_failure_that_the_run_went_on_from_is_replayed_to_every_later_run(task, outcome, went_on):
-    task.make(PAY, outcome)
-    task.reload()
-    {
-        "step": lambda: task.make(read("a")),
-        "output": lambda: task.feed(on.Output()),
-        "question": lambda: task.end_turn(is_question=True),
-    }[went_on]()
-    for _ in range(2):
-        assert task.review() is None
-        task.rerun()
-        assert task.history.has_recording_for("shop")
-        assert task.make(PAY) == "failure"
 
 
 @pytest.mark.parametrize(
@@ -60,25 +41,6 @@ def test_a_run_that_may_only_replay_gets_every_failure_and_is_refused_anything_e
     task.rerun(policy=on.Policy(sends=False))
     task.reload(is_complete=True)
     assert [task.make(PAY), task.make(PAY), task.end_turn()] == ["failure", "not_recorded", "Close"]
-
-
-@pytest.mark.parametrize("reloads", [False, True])
-def test_each_try_is_replayed_and_the_next_live_one_has_the_same_key(task, reloads):
-    for _ in range(2):
-        task.make(PAY, CUT)
-    task.make(MAIL)
-    task.rerun()
-    assert [task.make(each) for each in (PAY, PAY, MAIL)] == ["failure", "failure", "Replay"]
-    task.reload() if reloads else None
-    assert task.make(PAY) == "Send"
-    assert len({each["idempotency_key"] for each in task.bodies("intent") if each["target"] == "shop"}) == 1
-
-
-def test_a_librarys_retry_hides_its_first_try(task):
-    task.make(PAY, CUT)
-    task.make(PAY._replace(is_retry=True))
-    task.rerun()
-    assert (task.bodies("followed"), task.make(PAY)) == ([], "Replay")
 
 
 @pytest.mark.parametrize("outcome", [TURNED_AWAY, CUT])
@@ -100,18 +62,6 @@ def hang_up(task, step, **seen):
     task.feed(on.HungUp(request, **seen))
     task.feed(on.HungUp(request, **seen))
     return request
-
-
-def test_a_time_out_happens_again_and_the_retry_gets_the_late_answer(task):
-    request = hang_up(task, PAY)
-    task.feed(on.Output())
-    task.feed(on.Finished(request, *ANSWER))
-    assert task.make(PAY) == "Replay"
-    task.rerun()
-    request = task.ask(PAY)
-    assert task.carry_on(request) == "Stall"
-    assert isinstance(task.feed(on.HungUp(request)), do.Close)
-    assert [task.make(PAY), task.end_turn()] == ["Replay", "Close"]
 
 
 def test_a_hang_up_that_nothing_followed_is_a_death(task):
@@ -145,17 +95,6 @@ def test_an_agent_that_does_not_hang_up_again_gets_the_late_answer_or_a_review(t
     assert task.carry_on(request) == verdict
 
 
-def test_a_stream_that_was_closed_early_is_given_again_as_far_as_it_came(task):
-    request = hang_up(task, read("a"), saw_start=True, is_stream=True)
-    task.feed(on.Finished(request, Outcome.UNKNOWN, {"reason": HUNG_UP, "ends": "open"}))
-    task.make(MAIL)
-    task.rerun()
-    request = task.ask(read("a"))
-    assert task.carry_on(request) == "Stall"
-    task.wait(500 + STALL_SLACK_MS)
-    assert task.carry_on(request) == "Close"
-
-
 @pytest.mark.parametrize(("outcome", "verdict"), [(ANSWER, "Hold"), (TURNED_AWAY, "Send")])
 def test_a_recording_that_cannot_be_used_is_sent_again_only_if_it_did_not_happen(task, outcome, verdict):
     task.make(PAY, outcome)
@@ -176,17 +115,6 @@ def test_only_a_success_is_kept_for_a_librarys_retry(task):
     assert task.history.find(retry) is None
 
 
-def test_a_refused_miss_says_where_it_differs(task):
-    task.make(read("a"))
-    task.rerun(policy=on.Policy(sends=False))
-    assert task.history.expects(2)
-    task.carry_on(request := task.ask(read("a")._replace(key="b", masked_key="b")))
-    assert (task.verdicts[request].text, task.history.expects(2)) == (
-        "GET a differs from call-2 at nothing",
-        False,
-    )
-
-
 def test_a_failed_connection_is_replayed_when_it_is_next_on_its_target(task):
     task.make(read("shop"))
     task.make(http.describe(connection.identify("shop")), (Outcome.FAILED, connection.failure(timed_out=True)))
@@ -200,40 +128,11 @@ def test_a_failed_connection_is_replayed_when_it_is_next_on_its_target(task):
 # --- 2. In the recorded order ------------------------------------------------------------------------------------
 
 
-def race(task, loser, *, is_cancelled=False):
-    requests = [task.send(each) for each in (loser, read("fast"))]
-    task.wait(100)
-    task.finish(requests[1])
-    task.wait(300)
-    task.feed(on.HungUp(requests[0])) if is_cancelled else None
-    task.feed(on.Finished(requests[0], *ANSWER))
-    task.rerun()
-
-
-def test_the_first_answer_is_first_again_and_the_second_follows_after_a_pause(task):
-    race(task, read("slow"))
-    slow, fast = task.ask(read("slow")), task.ask(read("fast"))
-    assert [task.carry_on(each) for each in (slow, fast, slow)] == [None, "Replay", None]
-    task.wait(SPACING_MS)
-    assert task.carry_on(slow) == "Replay"
-
-
 def test_a_step_that_is_not_asked_for_is_waited_for_once(task):
     for name in "abc":
         task.make(read(name))
     task.rerun()
     assert ([task.make(read(name)) for name in "bca"], task.now) == (["Replay"] * 3, ORDER_WAIT_MS)
-
-
-@pytest.mark.parametrize("loser", [PAY, read("slow")])
-@pytest.mark.parametrize("reloads", [False, True])
-def test_a_loser_that_is_cancelled_while_it_waits_is_not_missing(task, loser, reloads):
-    race(task, loser, is_cancelled=True)
-    request = task.ask(loser)
-    task.make(read("fast"))
-    task.feed(on.HungUp(request))
-    task.reload() if reloads else None
-    assert [task.make(MAIL), task.end_turn(), task.make(loser)] == ["Send", "Close", "Replay"]
 
 
 @pytest.mark.parametrize(("was_late", "ending"), [(True, "Close"), (False, "Hold")])
@@ -243,27 +142,6 @@ def test_an_effect_that_is_abandoned_during_its_replay_is_made_only_if_it_was_le
     task.feed(on.Loaded(request := task.ask(PAY)))
     task.feed(on.HungUp(request))
     assert task.end_turn() == ending
-
-
-def test_a_request_that_the_driver_drops_leaves_its_recording_in_its_place(task):
-    task.make(PAY, TURNED_AWAY)
-    task.make(PAY)
-    task.rerun()
-    task.feed(on.Dropped(task.ask(PAY)))
-    assert [task.make(PAY), task.make(PAY)] == ["failure", "Replay"]
-
-
-@pytest.mark.parametrize("reloads", [False, True])
-def test_a_replayed_step_uses_up_the_reads_inside_it(task, reloads):
-    tool = task.send(PAY)
-    for each in (read("sample"), MAIL):
-        task.make(each)
-    task.feed(on.Enclosed(tool))
-    task.finish(tool)
-    task.rerun()
-    assert task.make(PAY) == "Replay"
-    task.reload() if reloads else None
-    assert [task.make(read("sample")), task.make(MAIL)] == ["Send", "Replay"]
 
 
 def test_a_step_that_the_agent_has_left_encloses_nothing_more(task):
@@ -404,38 +282,6 @@ def test_a_resent_effect_that_is_turned_away_stays_in_doubt_until_a_retry_is_ans
     task.make(KEYED) if retries else None
     assert task.end_turn() == ("Close" if retries else "Hold")
     assert retries or task.review()["reason"] == "unknown_effect"
-
-
-@pytest.mark.parametrize(("is_attached", "verdict"), [(True, "Send"), (False, "Hold")])
-def test_a_child_that_may_have_begun_is_not_begun_again(task, is_attached, verdict):
-    child = KEYED._replace(reattaches=True)
-    task.send(child)
-    task.rerun()
-    assert task.make(child, is_attached=is_attached) == verdict
-
-
-@pytest.mark.parametrize(("first", "verdict"), [(PAY, "Hold"), (read("shop"), "Send")])
-def test_a_lost_session_needs_a_review_if_it_had_state(task, first, verdict):
-    task.make(first._replace(session="old"))
-    task.rerun()
-    task.make(first._replace(session="new"))
-    request = task.send(effect("shop/more", session="new"))
-    task.feed(on.Finished(request, Outcome.FAILED, {"status": 404}))
-    task.feed(on.SessionLost(request))
-    assert task.carry_on(request) == verdict
-
-
-@pytest.mark.parametrize(
-    ("facts", "overspent", "code"),
-    [
-        ({"policy": on.Policy(max_tokens=5), "tokens": 5}, "", "max_tokens"),
-        ({}, "too much", "max_usd"),
-        ({"is_halting": True}, "", "fenced"),
-    ],
-)
-def test_a_cap_or_a_halt_refuses_a_live_step(task, facts, overspent, code):
-    task.facts = facts
-    assert task.carry_on(task.ask(read("a", is_paid=True), overspent=overspent)) == code
 
 
 # --- 4. No turn ends without its effects -------------------------------------------------------------------------

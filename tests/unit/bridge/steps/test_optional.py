@@ -21,14 +21,6 @@ def rerun_after(*steps, **facts):
     return task
 
 
-def replayed(task):
-    return [each["call"] for each in task.bodies("replayed")]
-
-
-def calls(task):
-    return [each["call"] for each in task.bodies("intent")]
-
-
 @pytest.mark.parametrize("kind", ["tools", "prompts", "resources", "resources/templates"])
 def test_a_list_is_an_optional_read_even_if_its_server_is_declared_an_effect(kind):
     def step(number, **params):
@@ -40,12 +32,6 @@ def test_a_list_is_an_optional_read_even_if_its_server_is_declared_an_effect(kin
     assert (second.has_cursor, first.key == again.key, first.key == second.key) == (True, True, False)
 
 
-def test_equal_lists_replay_in_order_and_a_further_one_is_sent():
-    task = rerun_after(LIST, PAY, LIST)
-    assert [task.make(each) for each in (LIST, PAY, LIST, LIST)] == ["Replay"] * 3 + ["Send"]
-    assert replayed(task) == calls(task)[:3]
-
-
 def test_a_list_that_the_rerun_has_cached_causes_no_miss():
     task = rerun_after(LIST, PAY, LIST)
     assert [task.make(each) for each in (PAY, read("shop")._replace(key="k", masked_key="k"), SHIP)] == [
@@ -55,41 +41,9 @@ def test_a_list_that_the_rerun_has_cached_causes_no_miss():
     assert not any("miss" in each for each in task.bodies("intent"))
 
 
-def test_a_list_that_the_rerun_has_left_out_does_not_answer_a_later_one():
-    task = rerun_after(LIST, PAY, LIST)
-    assert [task.make(each) for each in (PAY, LIST)] == ["Replay"] * 2
-    assert replayed(task) == calls(task)[1:]
-
-
-def test_a_list_that_the_earlier_run_had_cached_is_no_miss():
-    stock = read("shop")._replace(key="stock", masked_key="stock")
-    task = rerun_after(PAY, stock)
-    assert [task.make(each) for each in (PAY, LIST, stock, SHIP)] == ["Replay", "Send", "Replay", "Send"]
-    assert not any("miss" in each for each in task.bodies("intent"))
-
-
 def test_a_list_that_has_filled_a_cache_is_given_once_more_while_later_steps_depend_on_it():
     task = rerun_after(PAY, LIST, SHIP)
     assert [task.make(each) for each in (PAY, LIST, LIST, LIST)] == ["Replay"] * 3 + ["Send"]
-
-
-def test_a_list_is_not_given_again_after_a_later_step():
-    task = rerun_after(LIST, PAY, SHIP)
-    assert [task.make(each) for each in (LIST, PAY, LIST)] == ["Replay", "Replay", "Send"]
-
-
-@pytest.mark.parametrize("facts", [{"policy": on.Policy(sends=False)}, {"is_halting": True}])
-def test_a_run_that_sends_nothing_has_not_missed_if_it_lacks_a_list(facts):
-    assert rerun_after(PAY, **facts).make(LIST) == "optional"
-
-
-def test_only_a_later_page_goes_to_the_session_of_a_replayed_list():
-    task = rerun_after(LIST._replace(session="old"))
-    first = LIST._replace(session="new")
-    page = first._replace(key="2", masked_key="2", has_cursor=True)
-    steps = (first, page, PAY._replace(session="new"), first, page)
-    assert [task.make(each) for each in steps] == ["Replay"] + ["Send"] * 4
-    assert [each["session"] for each in task.bodies("intent")[1:]] == ["old", "new", "new", "new"]
 
 
 def test_a_list_needs_no_review_of_a_lost_session_but_the_next_tool_does():

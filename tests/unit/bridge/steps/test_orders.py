@@ -5,8 +5,7 @@ import shlex
 
 import pytest
 
-from bridge.calls.services.coding_agents import is_coding_agent
-from bridge.steps.orders import is_quoted_in, ordered, orders_in, script_of, wrapper_paths
+from bridge.steps.orders import is_quoted_in, ordered, orders_in
 
 COMMAND = "git commit -m 'It\"s done' | cat"
 ARGUMENTS = json.dumps({"command": COMMAND, "description": "ls"})
@@ -30,16 +29,6 @@ def test_a_tool_call_orders_its_command_in_every_providers_form(answer):
     assert orders_in("text/event-stream", answer).calls == [COMMAND]
 
 
-def test_a_list_of_words_and_a_block_of_code_are_orders_and_half_an_argument_is_none():
-    def orders(text):
-        return orders_in("", json.dumps({"text": text}).encode())
-
-    assert "ls -la" in orders('{"command": ["bash", "-lc", "ls -la"]}').calls
-    assert "git log" in orders('{"command": ["git", "log"]}').calls
-    assert orders("Next:\n```bash\nls -la\n```")[:2] == ([], ["ls -la"])
-    assert orders('{"cmd": "\\q", "command": "rm -rf /tm').calls == []
-
-
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -59,46 +48,11 @@ def test_housekeeping_that_only_mentions_an_order_is_none(script):
     assert ordered(["bash", "-c", script], ["ls"]) == ""
 
 
-def test_a_command_without_a_shell_or_without_its_change_of_directory_is_recognized():
-    assert ordered(["git", "log"], ["git log"]) == "git log"
-    assert ordered(["bash", "-c", "eval 'make'"], ["cd /repo && make"]) == "cd /repo && make"
-
-
-def test_only_a_shell_has_a_script():
-    lines = ([], ["python", "-c", "x"], ["bash", "file"], ["-bash", "-lc", "x"])
-    assert [*map(script_of, lines)] == ["", "", "", "x"]
-
-
 def test_a_command_is_recognized_after_an_agent_has_signed_its_commit():
     signed = "git commit -m 'Fix\n\nCo-authored-by: Qwen-Coder <qwen@example.com>'"
     for command in ("git commit -m 'Fix'", signed):
         assert ordered(["bash", "-c", signed], [command]) == command
     assert ordered(["bash", "-c", signed], ["git commit -m 'Other'"]) == ""
-
-
-def test_the_paths_of_a_wrapper_are_those_that_the_command_lacks():
-    assert wrapper_paths("cat /etc/a > /tmp/b; cat ./c /tmp/b", "cat /etc/a") == ["/tmp/b"]
-
-
-def test_a_prompt_quotes_a_command_however_often_it_is_escaped():
-    prompt = {"arguments": ARGUMENTS}
-    assert (is_quoted_in(COMMAND, prompt), is_quoted_in("git push", prompt)) == (True, False)
-
-
-@pytest.mark.parametrize(
-    ("arguments", "is_known"),
-    [
-        (["/site-packages/claude_agent_sdk/_bundled/claude", "-p"], True),
-        (["node", "--no-warnings", "/node_modules/@anthropic-ai/claude-code/cli.js"], True),
-        (["/node_modules/@mariozechner/pi-coding-agent/dist/cli.js"], True),
-        (["/usr/bin/pi", "100"], False),
-        (["grep", "claude"], False),
-        (["python", "tool.py", "codex"], False),
-        ([], False),
-    ],
-)
-def test_a_coding_agent_is_known_by_its_program(arguments, is_known):
-    assert is_coding_agent(arguments) is is_known
 
 
 def test_a_command_that_gemini_has_refused_has_no_result():

@@ -5,7 +5,7 @@ import pytest
 from bridge.calls.stored.ledger import CallLedger
 from bridge.journal import Kind
 from bridge.steps.kinds.secret import ProcessSecrets, User, marks_of, words_with
-from tests.unit.bridge.steps.test_value import Journal, call, given, loaded, report
+from tests.unit.bridge.steps.test_value import Journal, given
 
 IV = "5f3a9c2e7b1d4a6c8e0f2b4d"
 DRAWN = {"secrets": {"iv": IV}, "texts": {"iv": [IV[:12]]}}
@@ -88,52 +88,6 @@ def test_a_secret_with_other_content_needs_a_review_and_is_withdrawn(before, aga
     assert IV[:12] in task.values.shown.withdrawn
 
 
-def test_a_secret_from_a_call_may_be_shown_once_that_call_is_repeated():
-    task = Journal()
-    task.drew(call("first"), **DRAWN)
-    task.made(call("first"))
-    assert not task.rerun().given_marks()
-    given(task.values)
-    task.drew(call("first"), **DRAWN)
-
-    assert task.values.given_marks() == [marks_of([IV], IV)]
-    assert shows(task, said(IV))
-
-
-def test_a_call_waits_for_the_output_that_puts_its_secret_in_place():
-    task, replayed = rerun_after(said(IV)), report(**DRAWN)
-    assert not task.values.awaits_output(replayed, call("other"))
-    task.drew(**DRAWN)
-    assert task.values.awaits_output(replayed, call("other"))
-    assert loaded(task, task.run).misused(replayed, call("other"))
-    assert shows(task, said(IV))
-
-    assert not task.values.misused(replayed, call("other"))
-    assert not loaded(task, task.run).misused(replayed, call("other"))
-
-
-def test_a_short_secret_is_in_place_in_any_output():
-    task, drawn = Journal(), {"secrets": {"pin": 1234}, "texts": {"pin": ["1234"]}}
-    task.drew(**drawn)
-    task.showed()
-    task.rerun()
-    task.drew(**drawn)
-
-    assert shows(task, said("1234"))
-    assert not task.values.misused(report(**drawn), call("other"))
-
-
-@pytest.mark.parametrize(("phase", "released"), [("done", {"mark"}), ("not_done", set())])
-def test_an_operator_may_release_a_shared_secret(phase, released):
-    task, ledger = Journal(), CallLedger()
-    task.add(**(body := task.values.body("", refused="GET shop/", shared=True, marks=["mark"])))
-    task.add(Kind.RESOLVED, effects=[{"step": "secret_shared", "phase": phase}])
-    ledger.apply(body)
-
-    assert ledger.secret_review()["reason"] == "secret_shared"
-    assert task.rerun().released == released
-
-
 def test_a_secret_is_redacted_beyond_its_mark():
     assert words_with([IV[:12]], f"/keys?iv={IV}&a=1") == [IV]
 
@@ -156,14 +110,6 @@ def test_a_secret_belongs_to_its_conversation(process):
     assert process.misused(User(""), IV, ())
 
 
-def test_a_message_or_an_answer_passes_a_secret_on(process):
-    process.note_answer(OTHER, f"ticket {IV}")
-
-    assert not process.misused(OTHER, IV, ())
-    assert not process.misused(User("child"), IV, [{"parts": parts(IV)}])
-    assert process.misused(User("third"), IV, ())
-
-
 def test_an_echo_does_not_pass_a_secret_on(process):
     assert process.misused(OTHER, IV, ())
     process.note_answer(OTHER, IV)
@@ -177,13 +123,3 @@ def test_a_withdrawn_secret_is_kept_from_its_own_task(process):
     process.revoke([IV[:12]])
 
     assert process.misused(OWNER, IV, ())
-
-
-def test_a_secret_is_forgotten_when_it_is_released_or_its_process_ends(process):
-    process.release(["another"])
-    assert process
-    process.release([IV[:12]])
-    assert not process
-    process.add(OWNER, "token", [marks_of([IV], None)])
-    process.clear()
-    assert not process

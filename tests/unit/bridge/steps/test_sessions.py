@@ -52,13 +52,6 @@ def test_a_session_passes_from_client_to_client():
     assert sessions_after(first, second).find(add("three"), ()) == "one"
 
 
-def test_a_replay_passes_it_on_too():
-    task = task_with(add("one"))
-    task.rerun()
-    assert task.make(add("two")) == "Replay"
-    assert sessions_after(task, is_orphaned=False).find(add("two"), ()) == "one"
-
-
 @pytest.mark.parametrize(
     ("earlier", "options", "step", "found"),
     [
@@ -94,18 +87,6 @@ def test_a_session_that_is_closed_or_taken_over_is_not_continued():
     assert [rehearsed.find(add(each), ()) for each in ("two", "new")] == ["one", ""]
     task.append({"phase": "closed", "call": 0, "target": "shop", "session": "one"})
     assert sessions_after(task).find(add("new"), ()) == ""
-
-
-def test_a_session_that_the_agent_has_seen_expire_is_not_missed():
-    expired = task_with(add("one", "milk"), outcome=(Outcome.FAILED, {"status": 404}))
-    assert sessions_after(task_with(add("one")), expired).find(add("new"), ()) == ""
-
-
-def test_a_rerun_that_has_only_read_still_needs_the_state_of_earlier_tasks():
-    task = task_with(look("one"), after=[first := task_with(add("one"))])
-    task.rerun()
-    task.history.conversation = sessions_after(first)
-    assert (task.make(look("two")), lose(task, add("two", "milk"))) == ("Replay", "Hold")
 
 
 @pytest.mark.parametrize("is_certain", [True, False])

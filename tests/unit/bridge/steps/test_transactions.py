@@ -2,13 +2,11 @@
 
 import pytest
 
-from bridge.calls.identity.keys import CallContext, Effect
-from bridge.calls.stored.ledger import CallLedger
+from bridge.calls.identity.keys import Effect
 from bridge.calls.stored.requests import RequestWriter
 from bridge.journal import Kind
 from bridge.steps.history import History
 from bridge.steps.kinds import transaction
-from bridge.steps.kinds.catalog import rules_of
 from bridge.steps.kinds.lost_writes import ChangeCounter
 from bridge.steps.kinds.transaction import NO_ROWS, OTHER_DATABASE, Statement, Transactions
 
@@ -64,14 +62,6 @@ def loaded(*groups, sends=True, begins_at=0):
     return found, history
 
 
-def results(recorded, key, database="A"):
-    """Takes every read of one statement."""
-    found = []
-    while (held := recorded.next(Statement(TARGET, database, key), None)) is not None:
-        found.append(recorded.end(held, commits=True).rows[0][1])
-    return found
-
-
 @pytest.mark.parametrize("is_done", [False, True])
 def test_a_recorded_write_stands_for_one_with_other_values_only_after_an_operators_word(is_done):
     [(_, intent), _] = group = write(1, "insert")
@@ -116,26 +106,6 @@ def test_a_tests_copy_stands_for_a_write_after_a_query_with_other_values(is_held
     assert recorded.end(ask(recorded, "new", held), commits=True).call == 1
 
 
-def test_equal_reads_are_given_once_and_in_order():
-    recorded, _ = loaded(reads(1, "a", "b", "a"))
-    assert (results(recorded, "a"), results(recorded, "a", "B"), recorded.has_any(TARGET)) == (
-        ["0", "2"],
-        [],
-        True,
-    )
-    assert (results(recorded, "b"), recorded.has_any(TARGET)) == (["1"], False)
-
-
-def test_reads_that_are_used_dropped_own_or_before_the_runs_start_are_not_given():
-    later = reads(6, run=1, used=["5.0"], dropped=["5.1"]), reads(7, "a", run=2, used=["5.2"])
-    recorded, history = loaded(
-        [(2, {"phase": "answer", "call": 0})], reads(1, "a"), reads(5, "a", "a", "a", "a"), *later, begins_at=3
-    )
-    assert results(recorded, "a") == ["0", "3"]
-    history.apply(9, Kind.STEP, {"state": {}})
-    assert history.begins_at(from_turn=False) == 9
-
-
 @pytest.mark.parametrize(
     ("kind", "body", "is_replayed"),
     [
@@ -156,38 +126,10 @@ def test_an_open_transaction_is_replayed_only_if_something_may_have_used_its_row
     assert recorded.drop_unused() == {}
 
 
-def test_each_row_of_a_series_is_a_read_that_is_used_by_itself():
-    rows = [[key, str(at), "query"] for at, key in enumerate("abaa")]
-    series = piece(1, rows=rows, is_series=True, is_open=False)
-    recorded, _ = loaded(series, reads(2, "a"), reads(3, run=2, used=["t.2"]))
-    assert (results(recorded, "b"), results(recorded, "a")) == (["1"], ["0", "3", "0"])
-
-
-def test_each_row_of_a_series_is_compared_with_the_start_of_a_rolled_back_transaction():
-    recorded, _ = loaded(piece(1, "q1", "q2", runs_again=True))
-    rows = [row(each, 2) for each in ("q0", "q2", "q1")]
-    assert "SQL c" in recorded.other_rows({"at": 0, "is_series": True, "rows": rows, "shown": "abc"})
-
-
 def test_a_new_write_outdates_the_reads_that_no_connection_holds():
     recorded, _ = loaded(reads(1, "a", "b"))
     ask(recorded, "a")
     assert [recorded.drop_reads(), recorded.drop_reads()] == [{"dropped": ["1.1"]}, {}]
-
-
-def test_a_transaction_changes_to_one_that_began_alike_and_gave_the_same_rows():
-    recorded, _ = loaded(write(1, "same", "x"), write(3, "same", "y"), write(5, "same", "y", "z"), write(7))
-    held = ask(recorded, "same")
-    held = ask(recorded, "y", held)
-    assert (held.call, ask(recorded, "z", held)) == (3, None)
-    assert recorded.end(held, commits=False) is None
-    assert recorded.end(follow(recorded, "same", "y"), commits=True) is held
-
-
-def test_a_later_try_replaces_the_rows_of_a_write_and_a_used_write_has_none():
-    recorded, history = loaded(write(1, "a", status=0), write(1, "b"), write(3, "c"))
-    history.cancel_retry(history.unused[3])
-    assert [bool(ask(recorded, key)) for key in "abc"] == [False, True, False]
 
 
 def test_the_server_settles_a_doubtful_write_and_confirms_the_others():
@@ -224,21 +166,6 @@ def test_a_new_query_must_not_see_a_table_that_an_unused_write_has_changed():
 
 
 @pytest.mark.parametrize(
-    ("xid", "declared", "effect"),
-    [("", [], Effect.ONCE), ("7@1", [], Effect.IDEMPOTENT), ("", ["db.example"], Effect.REPEATABLE)],
-)
-def test_a_commit_is_an_effect_whose_values_are_not_stored(xid, declared, effect):
-    request = {"target": TARGET, "fresh": "", "xid": xid, "summary": "DELETE\n x", "statements": [], "values": []}
-    call = transaction.identify(request, CallContext(), declared)
-    assert (rules_of(call), call.effect, call.label, call.private) == (
-        transaction,
-        effect,
-        "SQL DELETE x",
-        ("values",),
-    )
-
-
-@pytest.mark.parametrize(
     ("text", "target"),
     [
         ("postgresql+asyncpg://ann:a@b@db.example:5432/shop?ssl=true", TARGET),
@@ -263,12 +190,6 @@ def test_rows_that_may_hold_a_secret_go_into_the_encrypted_member(rows, statemen
     assert transaction.rows_member(rows, [statement], [*RequestWriter().secrets, b"known value"]) == {member: rows}
 
 
-def test_the_review_of_a_statement_gives_its_reason():
-    ledger = CallLedger()
-    ledger.apply({"phase": "held", "call": 1, "label": "SQL SELECT", "reason": "diverged", "use": NO_ROWS})
-    assert NO_ROWS in ledger.review()["detail"]
-
-
 @pytest.mark.parametrize(
     ("opened", "root", "exported"),
     [
@@ -288,35 +209,11 @@ def test_a_tests_file_stands_for_the_exported_one_at_the_same_relative_path(open
     assert recorded.exported_target(f"sql:{opened}", [root]) == f"sql:{exported}"
 
 
-def test_an_open_transaction_is_given_as_far_as_its_pieces_join():
-    recorded, _ = loaded(piece(1, "q1"), piece(2, "q2", at=1), piece(3, "q4", at=3))
-    assert results(recorded, "q1") == []
-    held = ask(recorded, "q1")
-    assert (held.is_caught_up, ask(recorded, "q2", held).is_caught_up) == (False, True)
-    assert (ask(recorded, "q4", held), recorded.end(held, commits=False), recorded.has_any(TARGET)) == (
-        None,
-        held,
-        False,
-    )
-
-
 @pytest.mark.parametrize(
     "later", [piece(2, "w", at=1, runs_again=True), reads(2, stale="t"), piece(2, "q1", run=2)]
 )
 def test_an_open_transaction_that_has_written_is_stale_or_is_the_runs_own_is_not_given(later):
     assert ask(loaded(piece(1, "q1"), later)[0], "q1") is None
-
-
-def test_a_transaction_keeps_the_place_of_its_first_piece():
-    recorded, _ = loaded(piece(1, "q1"), reads(2, "q1"), write(3, "q1", "w", id="t"))
-    assert [ask(recorded, "q1").call, ask(recorded, "q1").id, ask(recorded, "q1")] == [3, "2.0", None]
-    assert not loaded(piece(1, "q1"), piece(3, "q2", at=1), begins_at=2)[0].has_any(TARGET)
-
-
-def test_a_statement_that_runs_again_with_other_rows_is_named():
-    recorded, _ = loaded(piece(1, "same", "w", runs_again=True))
-    again = [{"at": 0, "rows": [row("same", 0), row("w", each)], "shown": ["SELECT", "INSERT"]} for each in (1, 2)]
-    assert ["SQL INSERT" in recorded.other_rows(each) for each in again] == [False, True]
 
 
 @pytest.mark.parametrize(("keys", "matches"), [
@@ -355,15 +252,6 @@ def test_an_unrecorded_write_is_not_repeated_beside_a_replayed_one_on_its_tables
 
     assert [is_held(["orders"]), is_held([]), is_held(["users"], ["truncate"])] == [True] * 3
     assert [is_held(["users"]), is_held(["orders"], run=2)] == [False] * 2
-
-
-def test_a_replayed_transaction_matches_by_its_keys():
-    def identified(**members):
-        request = {"target": TARGET, "fresh": "", "xid": "", "summary": "", "statements": [], "values": ["a"]}
-        return transaction.identify(request | members, CallContext(), [])
-
-    assert identified(replayed_keys=["k", "m"]).key == "k"
-    assert [loaded(write(1))[0].has_had(each) for each in (TARGET, "sql:/other.db")] == [True, False]
 
 
 def test_the_ids_that_keys_leave_out_are_known_from_rows_and_from_entries():

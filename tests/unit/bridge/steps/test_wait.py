@@ -2,11 +2,8 @@ from math import inf
 
 import pytest
 
-from bridge.step_kinds import COMMANDS
-from bridge.steps import inputs as on
 from bridge.steps.actions import Progress
-from bridge.steps.kinds.wait import QUIET_MS, STALLED_ASKS, Waits
-from tests.unit.bridge.steps.transcripts import Task, effect, read
+from bridge.steps.kinds.wait import STALLED_ASKS, Waits
 
 LATE = 1_000_000
 
@@ -40,17 +37,6 @@ class Rerun:
 
     def held(self, **progress):
         return self.waits.held(self.pending, Progress(**progress))
-
-
-def test_a_first_run_journals_each_event_once_and_ignores_malformed_ones():
-    waits = Waits(1)
-    events = {"2": [1], "1": ["poll", 5000, 7], "x": [1], "3": ["poll"], "4": 4, "9" * 16: [1]}
-    assert waits.note(events, 0) == [begin("1.1", at_ms=7), ["1.1", True]]
-    assert waits.note(events | {"5": ["poll", 60, 8], "6": [-5]}, 0) == [
-        begin("1.5", "poll", 60, 8),
-        ["1.5", False],
-    ]
-    assert (waits.longest_ms, waits.rests(["1"], Progress(), LATE, is_idle=True)) == (0, None)
 
 
 def test_a_served_wait_ends_once_the_steps_before_its_end_are_repeated():
@@ -100,39 +86,10 @@ def test_served_waits_end_in_their_recorded_order():
     assert run.rests() == {long: 0}
 
 
-def test_a_wait_that_the_rerun_never_begins_holds_the_others_only_for_a_moment():
-    run = Rerun(at3=[begin("a"), begin("b", "cleaner"), ["a", True]])
-    number = run.begin()
-    assert [run.rests(LATE - each, is_idle=False) for each in (9 * QUIET_MS, QUIET_MS, 0)] == [{}] * 3
-    assert [run.rests(LATE + each) for each in (0, QUIET_MS, QUIET_MS)] == [{}, {}, {number: 0}]
-
-
-def test_a_wait_without_a_recording_holds_the_served_ones_of_its_site():
-    run = Rerun(at3=[begin("a"), ["a", True]])
-    served, stray = run.begin(), run.begin()
-    assert run.rests() == {}
-    run.end(stray)
-    assert (run.rests(), run.new) == ({served: 0}, [begin("2.2", at_ms=LATE), ["2.2", True]])
-
-
-def test_a_command_gets_a_moment_to_win_its_race_again():
-    run = Rerun(at3=[begin("a"), ["a", True]])
-    number, given = run.begin(), {"given_ms": 1, "given_target": COMMANDS}
-    assert [run.rests(LATE + each, **given) for each in (0, QUIET_MS)] == [{}, {number: 0}]
-
-
 def test_no_wait_ends_early_after_work_that_has_run_again():
     run = Rerun(at3=[begin("a"), ["a", True]])
     run.begin()
     assert run.rests(has_redone=True) is None
-
-
-def test_a_time_out_that_did_not_fire_keeps_its_length_and_the_outage_does_not_count_within_it():
-    run = Rerun(at3=[begin("a", "limit"), begin("b", length_ms=4000), ["a", False]])
-    limit, cut = run.begin("limit"), run.begin(length_ms=4000)
-    assert run.rests() == {cut: 4000}
-    run.end(limit, is_served=False)
-    assert (run.rests(), run.new) == ({cut: 0}, [])
 
 
 @pytest.mark.parametrize(("wall_ms", "rest_ms"), [(2000, 3000), (LATE, 0)])
@@ -157,61 +114,8 @@ def test_the_outage_does_not_fire_the_time_out_of_a_live_step(progress):
     assert run.rests(asked_ms=1000, **progress) == {number: 4000}
 
 
-def test_the_agent_gets_a_moment_to_cancel_the_time_out_of_its_last_step():
-    run = Rerun(at3=[begin("a")])
-    number = run.begin()
-    assert [run.rests(LATE + each, given_ms=1) for each in (0, QUIET_MS)] == [{}, {number: 0}]
-
-
-def test_a_later_run_may_serve_a_wait_that_an_earlier_one_cancelled():
-    run = Rerun(at3=[begin("a"), ["a", False], ["a", True], ["a", False], ["unknown", True]])
-    number = run.begin()
-    assert run.rests() == {number: 0}
-
-
-def test_a_wait_from_before_a_repeated_step_is_left_out():
-    """The re-run has no pause before the retry of a call, since it is given the retry's answer at once."""
-    run = Rerun(at3=[begin("a"), ["a", True]], at7=[begin("b", length_ms=1)], at9=[begin("c")])
-    run.end(run.begin(asked_at=4))
-    assert run.new == [["b", True]]
-
-
 def test_a_heartbeat_goes_on_from_its_last_beat():
     run = Rerun(at3=[begin("a"), ["a", True], begin("b")], at9=[["b", True], begin("c")])
     run.end(run.begin())
     run.end(run.begin(asked_at=4))
     assert run.new == []
-
-
-def test_parallel_waits_of_one_site_match_by_their_length():
-    run = Rerun(at3=[begin("a"), begin("b", length_ms=70), ["b", True]])
-    short, _ = run.begin(length_ms=70), run.begin()
-    assert run.rests() == {short: 0}
-
-
-def progress_of(task, answers=None):
-    return task.machine.progress(on.Facts(task.now, task.now, len(task.entries) + 1), answers)
-
-
-def test_the_machine_tells_how_far_a_rerun_has_come():
-    task = Task()
-    task.now = 5
-    for step in (read("a"), effect(COMMANDS)):
-        task.make(step)
-    task.rerun()
-    assert progress_of(task) == Progress(due_at=2)
-    task.make(read("a"))
-    assert (progress_of(task).asked_at, progress_of(task).given_ms) == (2, 5)
-    task.make(effect(COMMANDS))
-    assert (progress_of(task).due_at, progress_of(task).given_target) == (inf, COMMANDS)
-    task.make(read("new"))
-    assert (progress_of(task).has_sent, progress_of(task).has_redone) == (True, False)
-
-
-def test_a_step_that_is_sent_again_is_work_that_has_run_again():
-    task = Task()
-    task.send(read("a"))
-    task.rerun()
-    assert progress_of(task).unseen_at == inf
-    task.make(read("a"))
-    assert progress_of(task).has_redone

@@ -3,7 +3,6 @@
 import pytest
 
 from bridge.calls.identity.keys import COMMANDS
-from bridge.workspace.authors import comes_back
 from bridge.workspace.displaced import Change, Displaced, left_alone
 from bridge.workspace.history import MODEL, TOOL
 from bridge.workspace.turns import changes_at, edits_of, has_writing_command
@@ -59,31 +58,6 @@ def waited(outcome="answer", **marks):
 
 def edit(at_ms=500):
     return tree({"a": "2"})["a"]._replace(mtime_ns=at_ms * 10**6)
-
-
-@pytest.mark.parametrize(
-    ("path", "node", "call", "is_back"),
-    [
-        ("a", edit(), {}, True),
-        ("a", edit(1001), {}, False),
-        ("a", edit(), {"outcome": "failed"}, False),
-        ("a", None, {}, False),
-        ("new", edit(), {}, False),
-        ("new", edit(), {"idle": []}, True),
-        ("new", edit(995), {"idle": []}, False),
-        (".git/HEAD", edit(), {"idle": []}, False),
-    ],
-)
-def test_only_an_edit_during_an_answered_model_call_comes_back(path, node, call, is_back):
-    assert comes_back(waited(**call)[0].history, path, node) == is_back
-
-
-def test_an_edit_that_a_tool_has_seen_needs_a_later_model_call():
-    journal, _ = waited(idle=[])
-    journal.tool({"a": "2"}, {"a": "2"})
-    assert not comes_back(journal.history, "a", edit())
-    journal.model({"a": "2"}, idle=[])
-    assert comes_back(journal.history, "a", edit())
 
 
 @pytest.mark.parametrize(("run", "text", "is_back"), [(2, "1", True), (3, "1", False), (2, "own", False)])

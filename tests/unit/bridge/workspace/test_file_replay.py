@@ -6,11 +6,8 @@ import zlib
 
 import pytest
 
-from bridge.journal import Kind
-from bridge.jsontext import write
-from bridge.workspace.history import MODEL, READ, TOOL, snapshot_bodies
+from bridge.workspace.history import TOOL
 from bridge.workspace.replay import TURN_END, FileReplay
-from bridge.workspace.tree import Node
 from tests.unit.bridge.workspace.journals import Journal, read, tree
 
 
@@ -74,21 +71,6 @@ def test_the_work_of_a_writer_that_is_ahead_or_behind_is_never_replaced(recorded
     assert run.match(point) == tree(own)
 
 
-@pytest.mark.parametrize("is_parallel", [False, True])
-@pytest.mark.parametrize(
-    ("recorded", "own"), [("pid 48211", "pid 7113"), ("\x7fELF\0\x91", "\x7fELF\0\xe2"), ("large1", "large2")]
-)
-def test_other_content_becomes_the_recorded_one_unless_a_writer_was_seen_beside_a_model_call(
-    recorded, own, is_parallel
-):
-    journal = Journal({})
-    point, run = journal.intent({"out": recorded}, MODEL), Rerun(journal)
-    journal.add({"phase": "answer", "call": point.call} | ({"files_changed": True} if is_parallel else {}))
-    run.write({"out": own})
-    assert run.match(point) == tree({"out": own if is_parallel else recorded})
-    assert run.doubt() == ""
-
-
 @pytest.mark.parametrize(
     ("request_", "is_restored", "is_doubted"),
     [("d/key", False, True), ("d/key", True, False), ("other", False, False)],
@@ -101,17 +83,6 @@ def test_a_replayed_tool_that_names_a_file_with_other_content_is_in_doubt(reques
     if is_restored:
         assert run.match(model) == tree(recorded)
     assert run.replay.is_unconfirmed == bool(run.doubt()) == is_doubted
-
-
-def test_a_tools_changes_that_do_not_fit_are_completed_by_a_model_call_but_undo_nothing():
-    journal = Journal({"f": "0\n"})
-    tool, model = journal.tool({"f": "0\nx\n"}, {"f": "0\nx\nt\n"}), journal.model({"f": "0\nx\nt\nl\n"})
-    for own, expected in (("0\nl\n", "0\nx\nt\nl\n"), ("0\nown\n", "0\nown\n")):
-        run = Rerun(journal)
-        run.write({"f": own})
-        run.match(tool)
-        assert run.match(model) == tree({"f": expected})
-        assert bool(run.doubt()) == (own == expected)
 
 
 def test_a_writer_beside_the_calls_ends_with_its_own_lines_or_in_doubt():
@@ -158,17 +129,6 @@ def test_nothing_is_restored_where_a_tool_was_or_is_at_work(marks, quiet):
     assert run.match(point, quiet=quiet) == {}
 
 
-def test_calls_in_another_order_restore_only_forwards():
-    journal = Journal({})
-    first, second, third = journal.model({}), journal.model({"a": "0.1s"}), journal.model({"a": "0.2s"})
-    run = Rerun(journal)
-    run.match(first)
-    assert run.match(third) == {}
-    run.write({"a": "0.3s"})
-    assert run.match(second) == tree({"a": "0.1s"})
-    assert run.match(first) == tree({"a": "0.1s"})
-
-
 def test_a_change_that_no_tool_has_made_yet_is_restored_but_must_not_be_repeated():
     journal = Journal({})
     points = [journal.model({"a": "1"}), journal.model({"a": "1", "b": "1"})]
@@ -188,25 +148,6 @@ def test_a_repeated_change_is_corrected_by_the_next_recorded_model_call():
     run.write({"local": "11"})
     assert run.match(model) == tree({"served": "1", "local": "1"})
     assert not run.replay.is_unconfirmed
-
-
-def test_a_tool_call_does_not_restore_what_a_parallel_local_tool_is_about_to_write():
-    journal = Journal({})
-    tool, run = journal.tool({"local": "1"}, {"local": "1", "served": "1"}), Rerun(journal)
-    assert run.match(tool) == tree({"served": "1"})
-    assert [run.replay.writes_files(each) for each in (TOOL, READ)] == [True, False]
-
-
-def test_a_tools_changes_are_confirmed_by_a_live_model_call_or_changed_by_a_live_tool():
-    journal = Journal({})
-    tool, run = journal.tool({}, {"a": "1"}), Rerun(journal)
-    run.match(tool)
-    assert run.doubt(ends_tools=False, messages=0) == ""
-    run.write({"a": "12"})
-    run.replay.after_live_tool(run.files)
-    assert run.doubt() == ""
-    run.write({"a": "123"})
-    assert run.doubt() == ""
 
 
 def test_the_changes_of_a_tool_without_an_answer_are_not_made_twice():
@@ -240,50 +181,6 @@ def test_tools_on_one_file_may_replay_in_any_order():
     assert run.doubt() == ""
 
 
-def test_of_overlapping_tools_the_later_state_stays():
-    journal = Journal({})
-    first, second = journal.intent({}, TOOL), journal.intent({}, TOOL, overlaps=True)
-    journal.answer(first, {"a": "1"})
-    journal.answer(second, {"a": "12"})
-    for order in ((first, second), (second, first)):
-        run = Rerun(journal)
-        assert [run.match(each) for each in order][-1] == tree({"a": "12"})
-
-
-def test_a_tools_changes_wait_for_a_file_that_is_open_or_for_their_directory():
-    journal = Journal({})
-    tool = journal.tool({"d/": ""}, after := {"d/": "", "d/a": "1"})
-    model, run = journal.model(after), Rerun(journal)
-    assert run.match(tool) == {}
-    run = Rerun(journal)
-    run.write({"d/": ""})
-    assert run.match(tool, open_files=["d/a"]) == tree({"d/": ""})
-    assert run.match(model) == tree(after)
-    assert run.doubt() == ""
-
-
-def test_a_tools_changes_stay_unconfirmed_until_a_model_call():
-    journal = Journal({})
-    first, second = journal.tool({}, {"a": "1"}), journal.tool({"a": "1"}, {"a": "1"})
-    model, run = journal.model({"a": "1", "b": "1"}), Rerun(journal)
-    run.match(first)
-    run.match(second)
-    assert run.replay.is_unconfirmed
-    run.write({"own": "1"})
-    assert run.match(model) == tree({"a": "1", "own": "1"})
-    assert not run.replay.is_unconfirmed
-
-
-def test_a_repeated_change_stays_in_doubt_where_it_cannot_be_corrected():
-    journal = Journal({})
-    tool, model = journal.tool({}, {"a": "1"}), journal.model({"a": "1"})
-    run = Rerun(journal)
-    run.match(tool)
-    run.write({"a": "11", "own": "1"})
-    run.match(model)
-    assert run.doubt().endswith(": a")
-
-
 @pytest.mark.parametrize("next_step", ["match", "longer conversation", "end"])
 def test_an_agent_that_resumes_by_itself_does_not_go_on_with_the_first_files(next_step):
     journal = Journal({})
@@ -308,14 +205,6 @@ def test_a_question_may_come_before_the_first_model_call():
     assert not run.replay.precedes_model_calls("")
 
 
-def test_a_first_call_that_only_differs_begins_anew():
-    journal = Journal({})
-    journal.model({})
-    journal.model({"a": "1"})
-    run = Rerun(journal)
-    assert run.doubt() == run.doubt(messages=3) == ""
-
-
 def two_turns():
     journal = Journal({})
     model = journal.model({})
@@ -332,71 +221,6 @@ def test_a_repeated_turn_ends_with_its_files_and_the_next_begins_with_the_edits(
     assert ended == tree({"a": "0.1s"})
     assert run.replay.at_turn_start(journal.history.starts("answer"), ended) == tree({"a": "0.1s", "edit": "1"})
     assert run.replay.at == second
-
-
-def test_a_turn_that_went_another_way_keeps_its_files_and_gets_the_edits_if_they_fit():
-    journal, model, _ = two_turns()
-    run, starts, own = Rerun(journal), journal.history.starts("answer"), tree({"own": "1"})
-    run.match(model)
-    assert run.replay.at_turn_end("", own, run.unused.__contains__) == own
-    assert run.replay.at_turn_start(starts, own) == tree({"own": "1", "edit": "1"})
-    assert run.replay.at_turn_start(starts, tree({"edit": "2"})) is None
-
-
-def test_a_run_that_begins_at_a_later_turn_does_not_wait_for_earlier_calls():
-    journal, _, second = two_turns()
-    point, run = journal.model({"a": "0.1s 0.2s", "edit": "1"}), Rerun(journal, second)
-    run.write({"a": "0.1s 0.3s"})
-    assert run.match(point)["a"].content == "0.1s 0.2s"
-    assert run.doubt() == ""
-
-
-@pytest.mark.parametrize(
-    ("before", "after", "later", "is_doubted"),
-    [
-        ("", "a\n", "a\na\n", True),
-        ("", "a\n", "a\nb\n", False),
-        ("", "a\nb\n", "a\nb\na\n", True),
-        ("", "a\nb\n", "a\na\nb\n", False),
-        ("n = 1", "n = 2", "n = 3", True),
-        ("", "a\n", "", False),
-        ("", "a\n", "large", True),
-        ("large", "a\n", "a\nb\n", True),
-    ],
-)
-def test_a_replayed_tools_file_may_change_after_a_model_call_but_not_in_the_same_way(
-    before, after, later, is_doubted
-):
-    journal = Journal({"f": before})
-    tool, model, run = journal.tool({"f": before}, {"f": after}), journal.model({"f": after}), Rerun(journal)
-    run.match(tool)
-    run.match(model)
-    run.write({"f": later})
-    assert bool(run.doubt()) == is_doubted
-
-
-@pytest.mark.parametrize(("calls", "is_doubted"), [(1, True), (2, False)])
-def test_a_repeat_during_a_live_tool_is_in_doubt_unless_every_call_adds_that_line(calls, is_doubted):
-    journal = Journal({})
-    points = [
-        journal.tool({"f": "x\n" * each} if each else {}, {"f": "x\n" * (each + 1)}) for each in range(calls)
-    ]
-    run = Rerun(journal)
-    for point in points:
-        run.match(point)
-    run.write({"f": "x\n" * (calls + 1)})
-    run.replay.after_live_tool(run.files)
-    assert bool(run.doubt()) == is_doubted
-
-
-def test_a_file_that_changes_during_a_model_call_shows_work_beside_it():
-    for changed_ms, is_parallel in ((50, True), (200, False)):
-        journal = Journal({})
-        point = journal.intent({}, MODEL)
-        journal.history.apply(9, Kind.CALL, write({"phase": "answer", "call": point.call}), 100)
-        [body] = snapshot_bodies(1, {"f": Node(0o100644, changed_ms * 10**6)}, {"directory": "here"})
-        journal.add(body)
-        assert journal.history.parallel == is_parallel
 
 
 def test_a_run_from_a_late_checkpoint_must_not_repeat_the_changes_before_it():

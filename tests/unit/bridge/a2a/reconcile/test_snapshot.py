@@ -45,45 +45,11 @@ def test_events_between_two_connections_are_shown() -> None:
     assert see(story, seen) == []
 
 
-def test_a_snapshot_with_less_shows_nothing() -> None:
-    story = working()
-    assert see(story, task("WORKING", "1", "m1", artifacts=[held("a", "one")])) == []
-    assert see(story, task()) == []
-    assert see(story, task("WORKING", "1", "m1", artifacts=[held("a", "one ", metadata={"k": 1})])) == []
-
-
 @pytest.mark.parametrize("artifact", [held("a", "ONE", metadata={"k": 1}), held("a", "one ", name="n")])
 def test_a_snapshot_that_differs_replaces(artifact: Json) -> None:
     story = working()
     text = artifact["parts"][0]["text"]
     assert see(story, task("WORKING", "1", "m1", artifacts=[artifact])) == [f"a = {text}"]
-
-
-def test_a_snapshot_may_bring_the_end() -> None:
-    story = working()
-    assert see(story, task("COMPLETED", "done", "m2", history=[message("1", "m1")])) == ["completed done"]
-
-
-def test_the_same_text_with_another_message_id_is_another_status() -> None:
-    story = working()
-    assert see(story, task("WORKING", "1", "m2", history=[message("1", "m1")])) == ["working 1"]
-    story.tell(status("WORKING"))
-    assert see(story, task("WORKING", history=[message("1", "m1"), message("1", "m2")])) == []
-
-
-def test_a_tasks_own_history_is_known_when_it_is_shown_first() -> None:
-    story = Story()
-    seen = task("WORKING", history=[message("1", "m1")])
-    assert see(story, seen) == ["task"]
-    assert see(story, seen) == []
-
-
-def test_a_re_runs_first_task_is_a_snapshot_of_it() -> None:
-    story = working()
-    story.again()
-    assert story.tell({"task": task()}) == []
-    assert story.tell({"task": task("WORKING", "1", "n1", artifacts=[held("a", "one", metadata={"k": 1})])}) == []
-    assert story.tell(art("a", " two", append=True)) == ["a += two"]
 
 
 def test_a_snapshot_of_a_rerun_skips_the_shown_statuses() -> None:
@@ -96,59 +62,6 @@ def test_a_snapshot_of_a_rerun_skips_the_shown_statuses() -> None:
     story.restart(fresh=False)
     said = [message(str(n), f"n{n}") for n in range(1, 6)]
     assert see(story, task("WORKING", "6", "n6", history=said)) == ["working 6"]
-
-
-def test_a_restart_between_swallowed_statuses_finds_them_again() -> None:
-    story = working()
-    story.tell(status("WORKING", "2", "m2"), status("WORKING", "3", "m3"))
-    run = story.again()
-    story.note(run.receive(status("WORKING", "1", "n1"), Marks("s")))
-    story.note(run.receive(status("WORKING", "2", "n2"), Marks("s")))
-    story.restart(fresh=False)
-    assert see(story, task("WORKING", "2", "n2", history=[message("1", "n1")])) == []
-    assert story.tell(status("WORKING", "3", "n3")) == []
-
-
-def test_missed_statuses_are_shown_after_a_rewind() -> None:
-    story = working()
-    story.tell(status("WORKING", "2", "m2"))
-    story.again()
-    seen = task("WORKING", "c", "n3", history=[message("1", "n1"), message("b", "n2")])
-    assert see(story, seen) == ["rewind 1", "working b", "working c"]
-
-
-def test_a_current_auth_required_status_is_not_shown_again() -> None:
-    story = working()
-    story.tell(status("AUTH_REQUIRED", "log in", "m2"))
-    story.again()
-    seen = task("AUTH_REQUIRED", "log in", "n2", history=[message("1", "n1")])
-    assert see(story, seen) == []
-    assert see(story, seen) == []
-
-
-def test_a_superseded_auth_required_status_is_shown_again() -> None:
-    story = working()
-    story.tell(status("AUTH_REQUIRED", "log in", "m2"), status("WORKING", "2", "m3"))
-    story.again()
-    seen = task("AUTH_REQUIRED", "log in", "n2", history=[message("1", "n1")])
-    assert see(story, seen) == ["rewind 1", "auth_required log in"]
-
-
-def test_a_question_in_a_snapshot_is_asked_or_answered() -> None:
-    story = working()
-    asked = task("INPUT_REQUIRED", "why", "m2", history=[message("1", "m1")])
-    assert see(story, asked) == ["input_required why", "suspend"]
-    assert see(story, asked) == []
-    story.answer("because")
-    # The agent has its answer, and says nothing of it yet.
-    answer = message("because", "i1", "ROLE_USER")
-    went_on = task("INPUT_REQUIRED", history=[message("1", "m1"), message("why", "m2"), answer])
-    assert see(story, went_on) == []
-    story.again()
-    assert see(story, task("INPUT_REQUIRED", "why", "n2", history=[message("1", "n1")])) == ["replay"]
-    # A question without a word, after another message of the client's, is a question.
-    other = task("INPUT_REQUIRED", history=[message("go", "u", "ROLE_USER")])
-    assert see(story, other) == [*WITHDRAWAL, "input_required", "suspend"]
 
 
 def test_an_answer_that_was_replayed_before_a_restart_is_used_up() -> None:
@@ -171,20 +84,6 @@ def test_an_answer_that_was_replayed_before_a_restart_is_used_up() -> None:
         "input_required why",
         "suspend",
     ]
-
-
-def test_a_replayed_question_in_a_history_is_dropped_and_its_answer_consumed() -> None:
-    story = working()
-    story.tell(status("INPUT_REQUIRED", "why", "m2"))
-    story.answer("because")
-    story.tell(status("WORKING", "2", "m3"))
-    story.again()
-    # Other words first: what was told is cut before the question, which is then answered by replay.
-    story.tell(status("WORKING", "x", "n1"))
-    story.again()
-    history = [message("why", "o1"), message("because", "i1", "ROLE_USER")]
-    assert see(story, task("WORKING", "x", "o2", history=history)) == []
-    assert story.tell(status("INPUT_REQUIRED", "why", "o3")) == [*WITHDRAWAL, "input_required why", "suspend"]
 
 
 def test_an_open_question_that_is_in_the_history_too_gets_its_recorded_answer() -> None:

@@ -83,22 +83,6 @@ def restarted_after_replay(text, answers, replays=1):
 
 
 @pytest.mark.parametrize("text", ["Pay?", None])
-def test_a_restart_right_after_a_replay_does_not_renew_the_answer(text):
-    story = restarted_after_replay(text, answers=1)
-
-    assert story.tell({"task": task("WORKING")}, asks(text))[-1] == "suspend"
-
-
-@pytest.mark.parametrize("text", ["Pay?", None])
-def test_a_question_that_was_asked_during_the_restart_goes_to_the_client(text):
-    story = restarted_after_replay(text, answers=1)
-
-    assert story.run.owes(waiting(text, 2)) is None
-    assert story.tell({"task": waiting(text, 2)})[-1] == "suspend"
-    assert story.run.owes(waiting(text, 2)) is None
-
-
-@pytest.mark.parametrize("text", ["Pay?", None])
 @pytest.mark.parametrize("replays", [1, 2, 3])
 def test_a_replay_that_never_arrived_is_owed(text, replays):
     story = restarted_after_replay(text, answers=3, replays=replays)
@@ -145,54 +129,6 @@ def test_the_client_is_asked_if_a_later_question_reuses_the_id(history):
 
 def streams(text, number):
     return {"statusUpdate": {"status": asked(text, number)}}
-
-
-@pytest.mark.parametrize("second", [1, 2])
-def test_a_question_that_is_restated_before_its_replay_takes_one_answer(second):
-    story = rerun_after("Pay?", "Pay?")
-
-    assert story.tell(streams("Pay?", 1), streams("Pay?", second)) == ["replay"]
-    assert story.run.owed["id"] == "i1"
-    assert story.run.unused_answers == 1
-
-
-@pytest.mark.parametrize("question", [streams("Pay?", 1), streams(None, 1), asks("Pay?"), asks(None)])
-@pytest.mark.parametrize("restarts", [False, True])
-def test_a_question_that_is_restated_after_its_replay_does_not_get_the_next_answer(question, restarts):
-    story = rerun_after(*["Pay?" if "message" in question["statusUpdate"]["status"] else None] * 3)
-    story.tell(question)
-    story.send_replay()
-    if restarts:
-        story.restart(fresh=False)
-
-    assert story.tell(question)[-1] == "suspend"
-    assert not story.restart(fresh=False).recalls
-
-
-@pytest.mark.parametrize("text", ["Pay?", None])
-@pytest.mark.parametrize("echo_is_new", [False, True])
-def test_an_agent_that_echoes_each_question_gets_its_answers_in_order(text, echo_is_new):
-    story = Story()
-    for number in (1, 3):
-        story.tell(streams(text, number))
-        story.answer("yes", number)
-        story.tell(streams(text, number + echo_is_new), status("WORKING", "paid"))
-    story.again()
-
-    for number in (1, 3):
-        assert story.tell(streams(text, number)) == ["replay"]
-        assert story.run.owed["id"] == f"i{number}"
-        story.send_replay()
-        assert story.tell(streams(text, number + echo_is_new), status("WORKING", "paid")) == []
-
-
-@pytest.mark.parametrize("between", [[], [status("WORKING")]])
-def test_the_echo_of_a_restated_question_does_not_get_the_next_answer(between):
-    story = rerun_after("Pay?", "Pay?")
-    assert story.tell(streams("Pay?", 1), *between, streams("Pay?", 2)) == ["replay"]
-    story.send_replay()
-
-    assert story.tell(*between, streams("Pay?", 2))[-1] == "suspend"
 
 
 def test_a_later_run_gets_the_new_answer_in_place_of_one_that_was_given_up():

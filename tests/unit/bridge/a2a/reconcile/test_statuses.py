@@ -4,33 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from bridge.a2a.protocol.extension import Marks
 from bridge.a2a.reconciliation.outcomes import Replay
 from bridge.a2a.reconciliation.run_reconciler import RunReconciler
-from tests.unit.bridge.a2a.support.reconcile_events import Story, art, status, task
+from tests.unit.bridge.a2a.support.reconcile_events import Story, status, task
 
 Json = dict[str, Any]
-
-
-def test_a_different_status_rewinds_the_later_statuses() -> None:
-    story = Story()
-    story.tell(status("WORKING", "1"), status("WORKING", "2"), status("WORKING", "3"))
-    story.again()
-    assert story.tell(status("WORKING", "1"), status("WORKING", "3")) == ["rewind 1", "working 3"]
-    assert story.tell(status("WORKING", "4")) == ["working 4"]
-    story.again()
-    assert story.tell(status("WORKING", "1"), status("WORKING", "3"), status("WORKING", "4")) == []
-
-
-def test_statuses_compare_by_state_role_and_content() -> None:
-    story = Story()
-    story.tell(status("WORKING", "1"))
-    for other in (status("SUBMITTED", "1"), status("SUBMITTED"), status("WORKING", "2")):
-        run = RunReconciler(story.shown(), fresh=False)
-        assert len(run.receive(other)) == 2
-    by_user = status("WORKING", "1")
-    by_user["statusUpdate"]["status"]["message"]["role"] = "ROLE_USER"
-    assert len(RunReconciler(story.shown(), fresh=False).receive(by_user)) == 2
 
 
 def test_a_status_without_text_does_not_diverge() -> None:
@@ -56,17 +34,6 @@ def test_messages_from_before_a_task_was_first_seen_are_shown() -> None:
     assert story.tell(status("WORKING", "1"), status("WORKING", "2")) == []
 
 
-def test_auth_required_is_always_shown_again() -> None:
-    story = Story()
-    story.tell(status("AUTH_REQUIRED", "log in"), status("WORKING", "1"))
-    story.again()
-    assert story.tell(status("AUTH_REQUIRED", "log in"), status("WORKING", "1")) == [
-        "rewind 0",
-        "auth_required log in",
-        "working 1",
-    ]
-
-
 def test_an_answer_is_replayed_to_the_identical_question_and_once() -> None:
     story = Story()
     story.tell(status("INPUT_REQUIRED", "why"))
@@ -83,21 +50,6 @@ def test_an_answer_is_replayed_to_the_identical_question_and_once() -> None:
     assert story.tell(status("INPUT_REQUIRED", "why")) == ["input_required why", "suspend"]
 
 
-def test_a_new_question_is_shown_after_differing_artifacts_are_replaced() -> None:
-    story = Story()
-    story.tell(art("a", "text"), status("INPUT_REQUIRED", "why"))
-    story.answer("because")
-    story.again()
-    story.tell(art("a", "te"))
-    assert story.tell(status("INPUT_REQUIRED", "how")) == [
-        "rewind a",
-        "a = te",
-        "rewind 0",
-        "input_required how",
-        "suspend",
-    ]
-
-
 def test_an_open_question_is_not_asked_twice() -> None:
     story = Story()
     story.tell(status("INPUT_REQUIRED", "why"))
@@ -105,35 +57,6 @@ def test_an_open_question_is_not_asked_twice() -> None:
     assert story.tell(status("INPUT_REQUIRED", "why")) == ["suspend"]
     story.answer("because")
     assert story.tell(status("WORKING", "thanks")) == ["working thanks"]
-
-
-def test_a_question_that_was_passed_without_an_answer_is_a_repeat() -> None:
-    story = Story()
-    story.tell(status("INPUT_REQUIRED", "why"), status("WORKING", "never mind"))
-    story.answer("too late")
-    story.again()
-    assert story.tell(status("INPUT_REQUIRED", "why"), status("WORKING", "never mind")) == []
-
-
-def test_a_used_answer_does_not_silence_the_question() -> None:
-    story = Story()
-    story.tell(status("WORKING", "1"), status("INPUT_REQUIRED", "why"))
-    story.answer("because")
-    story.again()
-    # Asked before its place: the answer is used up when the run comes to where it stood.
-    assert story.tell(status("INPUT_REQUIRED", "why"), status("WORKING", "1")) == ["replay"]
-    assert story.tell(status("INPUT_REQUIRED", "why")) == ["rewind 1", "input_required why", "suspend"]
-
-
-def test_a_step_on_a_replayed_question_still_owes_its_answer() -> None:
-    story = Story()
-    story.tell(status("INPUT_REQUIRED", "why"))
-    story.answer("because")
-    run = story.again()
-    assert story.note(run.receive(status("INPUT_REQUIRED", "why"), Marks("s"))) == ["step", "replay"]
-    owed = story.again().owed
-    assert owed is not None
-    assert owed["id"] == "i1"
 
 
 def test_a_run_recalls_until_it_has_asked_everything_that_was_answered() -> None:

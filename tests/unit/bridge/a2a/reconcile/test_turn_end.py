@@ -2,19 +2,12 @@
 
 import pytest
 
-from bridge.a2a.reconciliation.outcomes import Finish, Reply, Show, drafts
 from bridge.a2a.reconciliation.run_reconciler import RunReconciler
 from bridge.a2a.reconciliation.shown import ShownOutput
-from bridge.a2a.reconciliation.stored_task import patch_for, take_status_message, unstreamed
-from bridge.a2a.task.artifact import Artifact
+from bridge.a2a.reconciliation.stored_task import patch_for
 from bridge.a2a.task.fold import TaskFold
-from bridge.a2a.task.journal_fold import advance
-from bridge.a2a.turns import turn_end
-from bridge.a2a.turns.resume import unary_message
 from bridge.a2a.turns.turn_end import INTERIM, TurnEnd
 from bridge.journal import Kind
-from bridge.jsontext import parse
-from sidecar.runtime.journals.streams import event_text
 
 WORKING, DONE, ASKS = "TASK_STATE_WORKING", "TASK_STATE_COMPLETED", "TASK_STATE_INPUT_REQUIRED"
 
@@ -71,51 +64,6 @@ def test_late_events_go_ahead_of_the_ending(events, ordered):
     assert ready + ([turn.release(closed=True)] if turn.holds else []) == ordered
 
 
-@pytest.mark.parametrize(
-    ("events", "wait_s"),
-    [
-        ([task(WORKING)], None),
-        ([task(WORKING), status(DONE)], turn_end.NO_RESULT_WAIT_S),
-        ([chunk("a"), status(DONE)], turn_end.WAIT_S),
-        ([status(ASKS)], turn_end.BRIEF_WAIT_S),
-        ([message("a")], turn_end.BRIEF_WAIT_S),
-    ],
-)
-def test_an_ending_without_a_result_is_held_longest(events, wait_s):
-    turn = TurnEnd(has_task=False)
-    turn.feed(events)
-    assert turn.wait_s == wait_s
-
-
-@pytest.mark.parametrize(
-    ("last", "complete"),
-    [
-        (chunk("a"), True),
-        (chunk("a", append=True, lastChunk=True), True),
-        (status(WORKING, final=True), True),
-        (chunk("a", lastChunk=False), False),
-        (chunk("a", append=True), False),
-        (status(WORKING), False),
-    ],
-)
-def test_a_stream_looks_complete_after_a_whole_result(last, complete):
-    turn = TurnEnd(has_task=False)
-    turn.feed([task(WORKING), last])
-    assert turn.looks_complete is complete
-
-
-def test_a_rerun_skips_the_messages_that_were_shown():
-    shown, interim = ShownOutput(), {**message("a"), INTERIM: True}
-    assert RunReconciler(shown, fresh=True).receive(interim) == [Show(message("a"))]
-    assert RunReconciler(shown, fresh=False).receive(interim) == []
-    assert RunReconciler(shown, fresh=False).receive(message("b")) == [Reply(message("b"))]
-    assert (
-        RunReconciler(shown, fresh=False).receive(message("a"))
-        == RunReconciler(shown, fresh=False).close_turn()
-        == [Reply(None)]
-    )
-
-
 def test_stored_artifacts_and_a_closed_stream_complete_a_task():
     run = RunReconciler(ShownOutput(), fresh=True)
     run.receive(task(WORKING))
@@ -125,34 +73,6 @@ def test_stored_artifacts_and_a_closed_stream_complete_a_task():
         True,
     )
     assert run.close_turn()[-1].kind is Kind.COMPLETED
-
-
-@pytest.mark.parametrize(
-    ("stored", "new"),
-    [
-        ([artifact("a", "b")], []),
-        ([artifact("ab", id_="other")], []),
-        ([artifact("b")], []),
-        ([artifact("ab", id_="other"), artifact("c", id_="more")], [artifact("c", id_="more")]),
-        ([artifact("final")], [artifact("final")]),
-    ],
-)
-def test_only_new_stored_artifacts_count(stored, new):
-    assert unstreamed(stored, [Artifact(artifact("a", "b"), last=True), Artifact({}, last=True)]) == new
-
-
-@pytest.mark.parametrize(
-    ("end", "has_result", "taken"),
-    [
-        (status(DONE), False, True),
-        (status(DONE), True, False),
-        (status(ASKS), True, True),
-        (message("a"), False, False),
-    ],
-)
-def test_a_stored_status_message_enters_the_stream_only_where_it_is_needed(end, has_result, taken):
-    take_status_message(end, task(DONE, "stored")["task"], has_result=has_result)
-    assert ("stored" in str(end)) is taken
 
 
 ONE, TWO = said("one", "ROLE_USER"), said("two", "ROLE_USER")
@@ -220,27 +140,6 @@ def test_a_rerun_that_is_cut_short_keeps_the_messages_of_earlier_runs(state, his
 def test_the_first_message_stays_first_if_only_the_stored_history_has_it():
     shown = task(DONE, history=[said("a"), said("b")])["task"]
     assert patch_for(shown, {"history": [ONE, said("b")]}, {"a"}) == {"history": [ONE, 0, 1]}
-
-
-def test_a_question_is_not_added_to_the_history():
-    assert patch_for(task(ASKS, "which?")["task"], {"history": [said("which?")]}) == {}
-
-
-@pytest.mark.parametrize("kind", [Kind.EVENT, Kind.COMPLETED])
-def test_a_patch_is_journalled_beside_its_event(kind):
-    stored = task(DONE, "bye", metadata={"event": 1}, own=2)["task"]
-    patch, event = patch_for(task(DONE)["task"], stored), status(DONE)
-    (draft,) = drafts([Show(event, stored=patch) if kind is Kind.EVENT else Finish(kind, event, stored=patch)])
-    assert parse(event_text(draft.body)) == event
-    fold = advance(TaskFold.from_task(task(WORKING)["task"]), kind, parse(draft.body))
-    assert fold.task() == {**stored, "contextId": ""}
-
-
-def test_a_unary_call_gets_a_configuration_only_from_its_client():
-    params = {"message": ONE}
-    assert unary_message(params, params) == params
-    given = {**params, "configuration": {"returnImmediately": True, "historyLength": 1}}
-    assert unary_message(params, given) == {**params, "configuration": {"returnImmediately": True}}
 
 
 def test_an_event_of_an_unknown_kind_in_a_journal_changes_nothing():

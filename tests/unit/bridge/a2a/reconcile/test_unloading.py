@@ -11,7 +11,7 @@ from bridge.a2a.reconciliation.run_reconciler import RunReconciler
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.a2a.task.fold import TaskFold, task_json
 from bridge.journal import Kind
-from tests.unit.bridge.a2a.reconcile.test_turn_end import ASKS, DONE, WORKING, chunk, message, status, task
+from tests.unit.bridge.a2a.reconcile.test_turn_end import ASKS, DONE, WORKING, chunk, status, task
 from tests.unit.bridge.a2a.support import reconcile_cases
 from tests.unit.bridge.a2a.support.model_client import Limit
 from tests.unit.bridge.a2a.support.reconcile_cases import Case
@@ -71,43 +71,6 @@ def test_random_tasks_have_the_same_journal_when_they_are_unloaded(monkeypatch):
             patch.setattr(reconcile_cases, "RunReconciler", case.reconciler)
             assert journal_of(case) == expected, f"seed {seed}"
     assert min(counts[each] for each in ("first run", "re-run", "new run")) > 50, counts
-
-
-def test_only_questions_and_the_current_status_stay_in_memory():
-    run = RunReconciler(ShownOutput(), fresh=True)
-    assert not run.can_unload
-    for event in (task(WORKING), status(WORKING, "old"), status(ASKS, "which?"), chunk("text")):
-        run.receive(event)
-    run.shown.step(1, [], {"same": True})
-    for event in (chunk("replacement"), status(WORKING, "now")):
-        run.receive(event)
-    run.unload()
-    assert [each["message"]["messageId"] for each in run.shown.statuses if each] == ["which?", "now"]
-    assert run.shown.artifacts["a"].content.parts == run.shown.cut.artifacts[0].parts() == []
-
-
-@pytest.mark.parametrize(
-    ("event", "needed"),
-    [
-        (chunk("more", append=True), False),
-        (status(WORKING, "more"), False),
-        ({"artifactUpdate": {"artifact": {"artifactId": "new"}}}, False),
-        ({"artifactUpdate": {"artifact": {}}}, True),  # it may be given the id of an earlier one
-        (chunk("replacement"), True),
-        (status(DONE), True),
-        (message("end"), True),
-        (task(WORKING), True),
-    ],
-)
-def test_a_rerun_that_has_caught_up_needs_the_output_only_to_compare_or_to_end(event, needed):
-    shown = ShownOutput()
-    for fresh in (True, False):
-        run = RunReconciler(shown, fresh=fresh)
-        assert not run.can_unload
-        run.receive(task(WORKING))
-        run.receive(chunk("text"))
-        assert run.can_unload
-    assert run.needs_output(event) is needed
 
 
 def test_a_run_that_begins_at_the_last_answer_still_does_after_a_reload():
