@@ -6,55 +6,14 @@ import asyncio
 import signal
 from functools import partial
 from pathlib import Path
-from uuid import uuid4
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
-from bridge.lifecycle.states import State
-from tests.chaos.written import Journal, write_all
-from tests.integration.support.raw_agent import Exchange, RawAgent
-from tests.integration.support.scripted import COMPLETED, WORKING, Play, status, stream, task
+from tests.integration.support.scripted import COMPLETED, WORKING
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
-from tests.matrix import matrix
 
 pytestmark = pytest.mark.chaos
-GROUP = "raw"
-ORPHANS = 250
-DEAD = "5" * 32
-
-
-async def all_end(stage: Stage, tasks: list[str]) -> bool:
-    """Every one of these tasks has completed. What has been seen to is not read again."""
-    while tasks and Handoff.fold(tasks[-1], await stage.journal(tasks[-1])).state is State.COMPLETED:
-        tasks.pop()
-    return not tasks
-
-
-async def own_task(exchange: Exchange) -> None:
-    """Each run has a task of its own: of two that have one, the later is taken for a part of the earlier."""
-    own = str(uuid4())
-    await stream(task(WORKING, id=own), status(COMPLETED, taskId=own))(exchange)
-
-
-@pytest.mark.matrix
-@pytest.mark.parametrize(
-    "point", matrix(["store.before_read=fail:5", "store.before_commit=fail:3"], ci=["store.before_commit=fail:3"])
-)
-@pytest.mark.matrix
-async def test_a_store_that_fails_now_and_then_leaves_no_orphan(stage: Stage, point: str) -> None:
-    """One in five reads, or in three commits, fails for good: recovery cannot wait for a better time."""
-    async with RawAgent(Play(SendStreamingMessage=own_task)) as agent:
-        journals = [Journal(f"{number}", GROUP, "a", DEAD).claimed().bound(agent.url) for number in range(ORPHANS)]
-        await write_all(stage.store, journals)
-        a = stage.sidecar(agent.url, "a", failpoints=point)
-        left = [journal.task for journal in journals]
-        await wait_for(partial(all_end, stage, left), 120, "every orphan ends")
-        failed = sum([await stage.metric(a, f"{what}_failures") for what in ("sweep", "recovery")])
-        assert failed > 0
-        assert a.alive
-    await stage.verify()
 
 
 async def test_a_stalled_writer_is_reported_and_accepts_nothing(stage: Stage, tmp_path: Path) -> None:

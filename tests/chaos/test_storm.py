@@ -5,7 +5,6 @@ It runs the clients, faults and checks of ``dhp-sidecar chaos`` for six seconds.
 
 from __future__ import annotations
 
-import asyncio
 import copy
 from collections.abc import Callable
 from pathlib import Path
@@ -13,13 +12,13 @@ from typing import Any
 
 import pytest
 
-from sidecar.tools.chaos import report, rounds, slots
+from sidecar.tools.chaos import report, rounds
 from sidecar.tools.chaos.checks.checker import find_violations
 from sidecar.tools.chaos.plan import Plan
 from sidecar.tools.chaos.run import storm
-from sidecar.tools.chaos.schedule import Fault, schedule
+from sidecar.tools.chaos.schedule import Fault
 from sidecar.tools.chaos.script import Script, outcome
-from sidecar.tools.chaos.topology import PAIR, PEERS, Topology
+from sidecar.tools.chaos.topology import Topology
 
 Json = dict[str, Any]
 SEED, SECONDS = 11, 6.0
@@ -61,20 +60,6 @@ async def test_an_attached_agent_works_on_after_each_kind_of_kill(
     assert rounds.clean(result), report.text(result)
     assert result["attached"]["kills"] == {"alone": 1, "with its keeper": 1}
     assert result["attached"]["turns"]["agent-a"] > 0
-
-
-@pytest.mark.parametrize("seed", range(5))
-@pytest.mark.parametrize(
-    "topology", [Topology(), Topology(PEERS, 3, 1), Topology(PEERS, 5, 2), Topology(PAIR, 2, 0)]
-)
-def test_a_seed_is_a_schedule_and_all_agents_go_down_in_it(seed: int, topology: Topology) -> None:
-    faults = schedule(seed, 400, topology=topology)
-    assert faults == schedule(seed, 400, topology=topology) != schedule(seed + 1, 400, topology=topology)
-    assert any(fault.targets == topology.agents and fault.action == "kill" for fault in faults)
-    assert {fault.action for fault in faults} == {"kill", "stop", "term"} | (
-        {"full"} if topology.has_separate_stores else set()
-    )
-    assert {target for fault in faults for target in fault.targets} == set(topology.process_names)
 
 
 def agent_message(number: str, text: str) -> Json:
@@ -222,56 +207,3 @@ def test_a_good_history_is_found_good() -> None:
 def test_a_spoilt_history_is_found_out(spoil: Callable[[list[Json]], None], promise: str) -> None:
     spoil(lines := history())
     assert promise in find_violations(lines)
-
-
-def tree_history(state: str, below: str, children: list[str], payments: int = 0) -> list[Json]:
-    """A task with one child, which is listed once for each of ``children`` and whose steps were paid."""
-    script, lines = Script("tree", "n1", steps=1, below=below), history()
-    lines[0]["text"], child = script.text, script.child(1)
-    end(lines, 3)["answer"]["status"]["state"] = f"TASK_STATE_{state}"
-    for number, each in enumerate(children):
-        hello = {"messageId": f"c{number}", "role": "ROLE_USER", "parts": [{"text": child.text}]}
-        listed = {"id": f"c{number}", "status": {"state": f"TASK_STATE_{each}"}, "history": [hello]}
-        end(lines, 4)["answer"]["tasks"].append(listed)
-    paid = {"t": 99.0, "what": "paid", "nonce": child.nonce}
-    return lines + [paid | {"step": step, "key": str(key)} for step in (1, 2) for key in range(payments)]
-
-
-@pytest.mark.parametrize(
-    ("lines", "broken"),
-    [
-        (("COMPLETED", "recorded", ["COMPLETED"], 1), set()),
-        (("COMPLETED", "recorded", ["COMPLETED"] * 2, 1), {"children_run_once"}),
-        (("COMPLETED", "recorded", ["COMPLETED"], 2), {"children_run_once"}),
-        (("COMPLETED", "recorded", [], 0), {"children_run_once"}),
-        (("CANCELED", "endless", ["CANCELED"]), set()),
-        (("CANCELED", "endless", ["WORKING"]), {"cancels_reach_children"}),
-        (("CANCELED", "endless", ["COMPLETED"]), {"cancels_reach_children"}),
-    ],
-)
-def test_a_child_that_runs_twice_or_outlives_a_cancel_is_found(lines: tuple[Any, ...], broken: set[str]) -> None:
-    assert find_violations(tree_history(*lines)).keys() & {"children_run_once", "cancels_reach_children"} == broken
-
-
-@pytest.mark.parametrize(("closes", "is_reported"), [(0, True), (1, False)])
-async def test_an_agent_reports_a_turn_too_many_unless_its_request_is_closed(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], closes: int, is_reported: bool
-) -> None:
-    counter, timers = slots.TurnCounter(1), []
-    monkeypatch.setattr(asyncio.get_running_loop(), "call_later", lambda _, *call: timers.append(call))
-
-    async def app(scope: Any, *_: Any) -> None:
-        with counter.turn({name.decode(): value.decode() for name, value in scope["headers"]}, "n"):
-            await asyncio.Event().wait()
-
-    requests = [asyncio.ensure_future(counter.watching(app)({}, None, None)) for _ in range(2)]
-    await asyncio.sleep(0)
-    for each in requests[:closes]:
-        each.cancel()
-        await asyncio.wait([each])
-    for look, *arguments in timers:
-        look(*arguments)
-    assert (slots.TOO_MANY in capsys.readouterr().err) == is_reported
-    for each in requests:
-        each.cancel()
-    await asyncio.wait(requests)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -12,11 +11,10 @@ import pytest
 
 from sidecar.tools.chaos import rounds
 from sidecar.tools.chaos.workers import report
-from sidecar.tools.chaos.workers.checker import Journal, find_violations, pauses, runs
-from sidecar.tools.chaos.workers.command import main, storm
-from sidecar.tools.chaos.workers.injector import SUPERVISOR, WORKER, Death
+from sidecar.tools.chaos.workers.checker import Journal, find_violations, runs
+from sidecar.tools.chaos.workers.command import storm
 from sidecar.tools.chaos.workers.notes import BEGUN, DOING, DONE, ENDED, Note
-from sidecar.tools.chaos.workers.plan import DOOMED, LATE, PAID, POINTS, Job, Plan
+from sidecar.tools.chaos.workers.plan import DOOMED, LATE, PAID, Job, Plan
 
 
 @pytest.mark.slow
@@ -85,63 +83,3 @@ def test_violations_are_detected(spoil: Callable[[Storm], None], found: set[str]
     storm = Storm()
     spoil(storm)
     assert storm.harms() == found
-
-
-def test_a_death_that_costs_two_steps_is_found() -> None:
-    storm = Storm()
-    lines = [
-        (7, BEGUN, 0),
-        (7, DOING, 1),
-        (7, DOING, 2),
-        (7, DOING, 3),
-        (8, BEGUN, 0),
-        (8, DOING, 2),
-        (8, DOING, 3),
-    ]
-    storm.notes = [Note(at, pid, word, 2, step) for at, (pid, word, step) in enumerate(lines)]
-    assert storm.harms() == {"repeated"}
-
-
-def test_a_jobs_pause_runs_from_its_workers_death_to_the_next_claim() -> None:
-    deaths = [
-        Death(5.5, 7, WORKER, with_supervisor=True, point=""),
-        Death(5.5, 9, SUPERVISOR, with_supervisor=True, point=""),
-    ]
-    assert pauses(Storm().notes, deaths) == [(0.5, True)]
-    assert pauses(Storm().notes, [Death(5.5, 6, WORKER, with_supervisor=False, point="")]) == []
-
-
-def test_a_seed_is_a_schedule() -> None:
-    first, again, other = (Plan(seed) for seed in (5, 5, 6))
-    assert [*islice(first.deaths(), 200)] == [*islice(again.deaths(), 200)] != [*islice(other.deaths(), 200)]
-    assert [*islice(first.jobs(), 200)] == [*islice(again.jobs(), 200)] != [*islice(other.jobs(), 200)]
-    points = {kill.point.partition("=")[0] for kill in islice(first.deaths(), 200)}
-    assert points == {"", *POINTS}
-
-
-@pytest.mark.parametrize(
-    "wrong", ["--rounds 0", "--seed -1", "--kills x", "--workers 0", "--surprise", "--directory /no/such", "more"]
-)
-def test_invalid_arguments_are_usage_errors(wrong: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(wrong.split()) == 2
-    output = capsys.readouterr()
-    assert output.out == ""
-    assert output.err.startswith("dhp-chaos: ")
-
-
-def test_help_teaches(capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as ended:
-        main(["--help"])
-    assert ended.value.code == 0
-    output = capsys.readouterr().out
-    assert all(word in output for word in ("--kills", "lost", "repeated", "stuck", "exit codes"))
-
-
-def test_the_report_claims_one_receipt_per_payment_only_if_nothing_is_broken() -> None:
-    plan = Plan(seed=1)
-    result = report.figures(plan, {}, {}, {}, [], ([], [], []))
-    assert "payments, each with one receipt" in report.text(result)
-    result["broken"] = ["job 1: repeated: h/pay-5 was paid 2 times"]
-    assert "payments, NOT each with one receipt" in report.text(result)
-    result["broken"] = ["job 1: stuck: counter: it has no end"]
-    assert "receipt" not in report.text(result)

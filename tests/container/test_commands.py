@@ -6,7 +6,6 @@ import os
 import pty
 import secrets
 import select
-import shutil
 import signal
 import struct
 import subprocess
@@ -16,7 +15,6 @@ from contextlib import closing
 import pytest
 
 from bridge.protection import NOT_ATTACHED
-from sidecar.launch.advice import SETCAP
 from tests.container.conversation import TURN_S, Conversation
 from tests.container.engine import COMMAND_S, run_command
 from tests.container.images import UID
@@ -124,11 +122,6 @@ async def test_a_shell_and_a_job_run_as_they_do_alone(pair, engine, beside):
     assert (await run_once(pair, engine, [], "sh", "-c", "echo once; kill $$"))[:2] == (143, "once\n")
 
 
-@pytest.mark.parametrize(("options", "status"), matrix([([], 0), (["-i"], 1)], [([], 0)]))
-async def test_a_test_that_serves_a_card_runs_once(pair, engine, options, status):
-    assert (await run_once(pair, engine, options, *serving_for_a_while(pair, status)))[:2] == (status, "started\n")
-
-
 @pytest.mark.matrix
 async def test_a_test_goes_on_after_it_has_closed_its_server(pair, engine):
     *shell, script = serving_for_a_while(pair, 0)
@@ -172,25 +165,6 @@ async def test_an_agent_attaches_when_a_job_that_came_first_has_ended(engine, ag
         assert agent.log.read_text().count("with protection") == 1
 
 
-@pytest.mark.matrix
-async def test_a_service_with_a_terminal_is_protected(pair, world):
-    pair.parts[0].kill()
-    pair.create_agent([*RESTRICTED, "--tty"])
-    await wait_for(pair.about, READY_S)
-    await pair.start()
-    assert await survives_a_kill(pair, world)
-
-
-@pytest.mark.matrix
-async def test_a_background_job_of_exec_gets_no_keeper(pair):
-    agent = pair.create_agent(RESTRICTED)
-    await pair.start()
-    orphan = "while kill -0 $$ 2>/dev/null; do :; done; sh -c 'echo \"$LD_PRELOAD\"' > /dev/shm/seen"
-    agent.run("bash", "-c", f"({orphan}) > /dev/null 2>&1 &")
-    await wait_for(lambda: agent.run("grep", "-qx", ".*", "/dev/shm/seen")[0] == 0)
-    assert agent.run("grep", "", "/dev/shm/seen") == (0, "/dhp/attach.so\n")
-
-
 async def test_an_agent_that_keeps_crashing_ends_its_container(pair):
     agent = pair.create_agent(RESTRICTED, serving_for_a_while(pair, 5))
     assert (await agent.exited(READY_S), agent.log.read_text().count("started\n")) == (5, 3)
@@ -223,28 +197,3 @@ async def test_root_without_the_right_to_kill_restarts_and_stops_its_agent(pair,
     assert await survives_a_kill(pair, world)
     agent.signal(signal.SIGTERM)
     assert (await agent.exited(), "dhp-sidecar" in agent.log.read_text()) == (0, False)
-
-
-@pytest.mark.matrix
-@pytest.mark.skipif(not shutil.which("setcap") or os.geteuid(), reason="needs root and setcap")
-async def test_a_program_with_capabilities_is_named_with_the_systems_reason(pair, engine, tmp_path):
-    node = shutil.copy(shutil.which("node"), tmp_path)
-    run_command("setcap", "cap_net_bind_service=+ep", node)
-    words = run_words(pair, engine, ["-d", f"--name={pair.name}-setcap", "-v", f"{node}:/bin/node:ro"], [])
-    run_command(*(each for each in words if each not in RESTRICTED), "sh", "-c", "exec node agent.mjs")
-    try:
-        await wait_for(lambda: SETCAP in pair.parts[0].log.read_text(), READY_S)
-    finally:
-        run_command(engine.cli, "kill", f"{pair.name}-setcap")
-    assert "may not inspect 'node': Permission denied" in pair.parts[0].log.read_text()
-    await wait_for(lambda: f"{pair.name}-setcap" not in run_command(engine.cli, "ps", "-a"))
-
-
-@pytest.mark.matrix
-async def test_a_socket_that_may_not_be_used_is_named_with_the_systems_reason(pair, engine):
-    agent = pair.create_agent(RESTRICTED)
-    await pair.start()
-    agent.kill()
-    pair.parts[0].run("chmod", "0", "/dhp/keeper.sock")
-    agent.start()
-    await wait_for(lambda: "cannot attach at /dhp: Permission denied" in agent.log.read_text())

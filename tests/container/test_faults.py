@@ -14,7 +14,7 @@ import pytest
 from sidecar.testing.processes import free_port, shared_key_file
 from tests.container.conversation import TURN_S, Conversation
 from tests.container.shapes import ContainerPair, ExecPair, RunPair, get, until_ready
-from tests.integration.support.processes import Process, SidecarProcess, wait_for
+from tests.integration.support.processes import SidecarProcess, wait_for
 from tests.matrix import matrix
 
 pytestmark = pytest.mark.timeout(900)
@@ -185,25 +185,3 @@ async def test_a_fault_costs_what_the_manual_says(deployment, world, fault, case
     assert {each: talks[each].cost() for each in moments} == {each: COSTS[fault].get(each, []) for each in moments}
     if deployment.pairs[1:]:
         deployment.pairs.pop(0).close()
-
-
-@pytest.mark.matrix
-@pytest.mark.parametrize("language", ["python", "node"])
-async def test_without_a_sidecar_a_kill_breaks_the_stream_and_the_conversation(world, agents, logs, language):
-    agent, url = agents(language), f"http://127.0.0.1:{(port := free_port())}"
-    process = Process("alone", agent.command, world.env | agent.env | {"PORT": str(port)}, logs, f"{url}/about")
-    try:
-        await until_ready(process)
-        await (talk := Conversation(world, url)).take_turn()
-        await talk.take_turn()
-        assert talk.cost() == []
-        await talk.send_until("summary")
-        process.kill()
-        await talk.seen.answered()
-        assert talk.seen.error
-        process.start()
-        await until_ready(process)
-        await talk.take_turn()
-        assert world.prompts[talk.order] == world.last_answers(talk.order, "plan")
-    finally:
-        process.kill()

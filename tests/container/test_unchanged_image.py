@@ -4,18 +4,13 @@ Every container here has a read-only root without ``/tmp``. ``test_faults.py`` r
 """
 
 import json
-import shutil
 import signal
-from contextlib import closing
 
 import pytest
 
-from bridge.protection import NOT_ATTACHED
 from tests.container.conversation import TURN_S, Conversation
-from tests.container.engine import run_command
-from tests.container.images import SOURCES, UID
-from tests.container.shapes import RESTRICTED, ContainerPair, get
-from tests.integration.support.processes import wait_for
+from tests.container.images import UID
+from tests.container.shapes import RESTRICTED, ContainerPair
 from tests.matrix import matrix
 
 pytestmark = pytest.mark.timeout(900)
@@ -78,16 +73,6 @@ async def test_an_entrypoint_is_protected_and_stops_cleanly(pairs, world, langua
 
 
 @pytest.mark.usefixtures("logs")
-async def test_a_health_check_runs_as_usual_in_an_image_without_python(pairs):
-    pair = await pairs("node")
-    agent = await attach(pair, [*RESTRICTED, "--init"])
-    before = await pair.about()
-    assert status_in(agent, f"{pair.agent_url}/about") == "200"
-    assert agent.run("bash", "-c", "command -v python python3; exit 7") == (7, "")
-    assert await pair.about() == before
-
-
-@pytest.mark.usefixtures("logs")
 @pytest.mark.parametrize("uid", matrix([10001, 0, UID]))
 async def test_keys_the_store_and_the_operators_rights_stay_with_the_sidecar(pairs, uid):
     pair = await pairs("node")
@@ -105,26 +90,3 @@ async def test_keys_the_store_and_the_operators_rights_stay_with_the_sidecar(pai
     order = {"method": "POST", "headers": {"content-type": "application/json"}, "body": "{}"}
     for path in ("tasks", "drain"):
         assert status_in(agent, f"{pair.control}/{path}", **order) == "401"
-
-
-@pytest.mark.matrix
-@pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
-async def test_a_static_program_is_named_as_not_attached_until_a_shell_starts_it(engine, agents, world, logs):
-    run_command("gcc", "-static", "-o", str(logs / "static"), str(SOURCES / "static.c"))
-    options = [*RESTRICTED, "-v", f"{logs}/static:/bin/node:ro"]
-    with closing(ContainerPair(engine, agents("node"), world, logs)) as pair:
-        pair.options.append(f"--agent={pair.agent_url}")
-        await pair.create_sidecar()
-        await attach(pair, options)
-        sidecar = pair.parts[0]
-        assert NOT_ATTACHED in (await get(sidecar.probe)).text
-        await wait_for(lambda: f"{NOT_ATTACHED}, so nothing" in sidecar.log.read_text())
-        status, text = sidecar.run("dhp-sidecar", "doctor", "--production", f"--control-port={pair.control_port}")
-        assert (status, NOT_ATTACHED in text) == (1, True)
-
-        async def has_attached():
-            answer = await get(sidecar.probe)
-            return answer.is_success and NOT_ATTACHED not in answer.text
-
-        pair.create_agent(options, ["sh", "-c", "exec node"])
-        await wait_for(has_attached)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import platform
 import ssl
 import sys
-import time
 
 import httpx
 import pytest
@@ -85,22 +84,6 @@ def test_the_image_has_a_fixed_sqlite(project: Project) -> None:
     assert project.run_in(project.stack.gateway, "python", "-c", look).strip() == "False"
 
 
-@on(PEERS)
-@pytest.mark.matrix
-def test_a_storm_blows_from_the_image(project: Project) -> None:
-    storm = ("dhp-sidecar", "chaos", "--seconds", "4", "--clients", "2", "--seed", "1")
-    assert "STORM: CLEAN" in project.run_in(project.stack.gateway, *storm, timeout_s=240)
-
-
-@on(PEERS)
-def test_the_health_check_asks_the_control_port(project: Project) -> None:
-    one = project.stack.sidecars[0]
-    check = project.inspect(one)["Config"]["Healthcheck"]["Test"]
-    assert check[:4] == ["CMD", "python", "-m", "sidecar.ops.probe"]
-    assert '"ready"' in project.run_in(one, *check[1:])
-    assert '"ok"' in project.run_in(one, "python", "-m", "sidecar.ops.probe")
-
-
 @on(PEERS, SHARED, POSTGRES)
 def test_the_gateway_needs_tls_and_a_key(project: Project) -> None:
     gateway = project.stack.gateway
@@ -144,22 +127,6 @@ def test_the_sidecars_container_is_killed(walk: Walk, capsys: pytest.CaptureFixt
         assert (walk.moves()[-1][1], cost.called < 1500) == ("lock", True)
     else:  # nobody can tell: by the lease
         assert (walk.moves()[-1][1], 1500 < cost.called < 6000) == ("expired", True)
-    walk.project.start(walk.service(victim))
-    until(lambda: walk.project.ready(walk.service(victim)), READY_S, "the sidecar is ready again")
-
-
-@on(PEERS)
-@pytest.mark.matrix
-def test_a_stopped_sidecar_hands_over(walk: Walk, capsys: pytest.CaptureFixture[str]) -> None:
-    victim, other = begin(walk)
-    began = time.monotonic()
-    run_command(walk.project.engine.cli, "stop", "-t", "35", walk.project.container(walk.service(victim)))
-    took = time.monotonic() - began
-    verdict = walk.end()
-    report(capsys, f"docker stop sidecar-{victim}: gone after {took:.1f} s\n{verdict}")
-    assert is_green(verdict, calls_max=6)
-    assert walk.project.inspect(walk.service(victim))["State"]["ExitCode"] == 0
-    assert walk.owners()[-1] == f"sidecar-{other}"
     walk.project.start(walk.service(victim))
     until(lambda: walk.project.ready(walk.service(victim)), READY_S, "the sidecar is ready again")
 

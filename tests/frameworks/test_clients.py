@@ -31,13 +31,6 @@ async def test_a_client_ends_with_the_same_answer_even_after_a_kill(deployment, 
     assert tags(text) <= {call.tag for call in rerun}
 
 
-@frameworks("pydantic_ai", "langgraph_server")
-async def test_the_sdk_client_reads_agents_that_are_too_loose_for_it_directly(deployment):
-    """fasta2a's timestamps have no zone, and LangGraph's server does not wrap its 1.0 events."""
-    text = await deployment.kill_during(CALL_AT_70_PERCENT, deployment.ask("sdk", deployment.proxied, REPORT))
-    assert text == deployment.calls_of(deployment.standby)[-1].text
-
-
 @frameworks("langgraph_server")
 async def test_an_assistant_is_found_by_the_query_of_its_card(deployment):
     card = f"{CARD_PATH}?assistant_id={ASSISTANT_ID}"

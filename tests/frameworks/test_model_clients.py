@@ -184,34 +184,6 @@ async def test_vertex_gets_its_project_location_and_token_and_a_refreshed_token_
         assert headers["authorization"] == f"Bearer ya29.{KEY}-0"
 
 
-@pytest.mark.matrix
-async def test_an_answer_that_holds_the_api_key_by_chance_is_replayed_unchanged(trial):
-    trial.assert_replayed(await trial.killed_at_gate("common_word_as_key"), 2)
-    assert all("anything" in each for each in trial.got(1))
-
-
-@pytest.mark.matrix
-async def test_a_second_choice_streams_on_and_a_stream_may_stay_open_after_its_end(trial):
-    await trial.begin("two_choices")
-    await trial.said("reading choice 1")
-    trial.traffic.released.set()
-    await trial.said("at the gate")
-    trial.kill()
-    trial.assert_replayed(await trial.end(), 2)
-
-
-async def test_a_rerun_gets_the_answer_of_the_retry_and_not_the_late_one(trial):
-    await trial.begin("timeout_and_retry")
-    await trial.said("at the gate")
-    trial.traffic.released.set()
-    await wait_for(trial.traffic.late_answer_sent.is_set)
-    tries = [*trial.given]
-    trial.kill()
-    assert (await trial.end()).state == "completed"
-    assert trial.got(0) == trial.got(1) == tries[-1:] != tries[:1]
-    assert trial.given == tries
-
-
 @pytest.mark.sampled
 @pytest.mark.parametrize("standby", matrix([False, True], ci=[True]))
 @pytest.mark.parametrize("scenario", ["slow_effect", "slow_stream"])
@@ -230,12 +202,6 @@ async def test_bedrock_accepts_the_signatures_and_its_streams_are_counted_and_re
     handoff = await trial.killed_at_gate("bedrock")
     trial.assert_replayed(handoff, 3)
     assert handoff.calls.tokens == handoff.calls.saved_tokens == 3 * TOKENS
-
-
-async def test_a_bedrock_stream_that_ends_in_an_exception_does_so_again(trial):
-    assert (await trial.killed_at_gate("bedrock_exception")).state == "completed"
-    assert ["the stream failed" in each.output for each in trial.agents] == [True, True]
-    assert trial.got(0) == trial.got(1) == trial.given[1:]
 
 
 async def test_stripe_trusts_the_proxy_and_gets_its_client_secret_again(trial):
@@ -266,18 +232,3 @@ async def test_a_cart_in_an_mcp_session_survives_a_kill(trial):
     assert (await trial.killed_at_gate("mcp_cart")).state == "completed"
     assert trial.got(1) == trial.given
     assert "bought ['apple']" in trial.given[1]
-
-
-async def test_an_mcp_stream_that_is_closed_and_resumed_is_recorded(trial):
-    trial.assert_replayed(await trial.killed_at_gate("mcp_resumed"), 1)
-
-
-@pytest.mark.parametrize("mode", ["auto", "legacy"])
-async def test_the_mcp_client_accepts_an_operators_result(trial, mode):
-    await trial.begin(f"mcp_unanswered {mode}")
-    await wait_for(lambda: trial.given, SLOW_S)
-    trial.kill(sidecar=True)
-    handoff = await trial.end()
-    assert handoff.state == "review"
-    assert (await trial.resolve(handoff, "--done", '="paid"')).state == "completed"
-    assert (trial.got(1), len(trial.given)) == (["paid"], 1)

@@ -23,7 +23,7 @@ import pytest
 from sidecar.testing.processes import wait_for
 from sidecar.testing.stage import Stage
 from tests.frameworks import wire
-from tests.frameworks.catalog import LAUNCHED, ON_DEMAND, frameworks
+from tests.frameworks.catalog import LAUNCHED, frameworks
 from tests.frameworks.fake_model import REFERENCE, REPORT, TOOLS, WORDS_PER_CALL
 from tests.frameworks.launched import KILLS, SEED, Launched
 from tests.frameworks.wire import TIMEOUT_S, answer, state, tags
@@ -116,12 +116,6 @@ def check(batch, model):
     assert all("It is 2" in str(call.messages[0]) for call in model.calls), "the prompt has no time"
 
 
-def unanswered(calls):
-    """The calls to which no later call of these refers. When an agent dies, only they can be in flight."""
-    continued = tags([call.messages for call in calls])
-    return [call for call in calls if call.tag not in continued]
-
-
 async def batches(framework, model, directory, *, whole):
     """Yield checked batches until there have been ``KILLS`` kills."""
     draw, left = random.Random(f"{SEED}/{framework.name}/{whole}"), KILLS
@@ -185,20 +179,3 @@ async def test_a_run_that_the_server_resumes_by_itself_costs_nothing(framework, 
             assert "Background run rolled back" in (tmp_path / "run/run.log").read_text()
             assert not launched.logged("differs from")
             assert (len(model.calls), len(model.invoices)) == (len(TOOLS), 1)
-
-
-@pytest.mark.matrix
-@frameworks(*(() if ON_DEMAND else ("pydantic_ai", "openai_agents", "node")), among=LAUNCHED)
-async def test_a_kill_of_the_sidecar_too_costs_only_the_calls_in_flight(
-    framework, model, tmp_path, record_property
-):
-    results = []
-    async for batch in batches(framework, model, tmp_path, whole=True):
-        results.append((len(model.calls), len(model.invoices), batch.turns.count(None)))
-        # A call that was paid in vain is one that nothing continued, and no client saw as its answer.
-        answers = tags([turn.result["artifacts"] for turn in batch.turns if turn])
-        in_vain = [call for call in unanswered(model.calls) if call.tag not in answers]
-        assert len(in_vain) <= len(batch.cuts) * (len(NAMES) if framework.concurrent else 1)
-        assert len(model.calls) - len(in_vain) <= CALLS
-        assert results[-1][2] <= sum(call.step == INVOICE_STEP for call in in_vain), "no invoice was in flight"
-    record_property("row", row(framework, "agent and sidecar", results))

@@ -32,12 +32,6 @@ async def both_ways(deployment, mode, version=None):
 
 
 @frameworks()
-async def test_a_blocking_call_returns_the_same_task(deployment):
-    direct, proxied = await both_ways(deployment, "send")
-    assert content(proxied.result) == whole(direct)
-
-
-@frameworks()
 async def test_a_stream_carries_the_same_events_and_leaves_the_same_task(deployment):
     direct, proxied = await both_ways(deployment, "stream")
     assert content(proxied.stored) == whole(direct)

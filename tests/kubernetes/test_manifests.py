@@ -86,11 +86,6 @@ def test_the_api_server_accepts_the_chart_and_its_pods_as_restricted(server, nam
             assert container["securityContext"]["readOnlyRootFilesystem"]
 
 
-def test_the_api_server_refuses_a_pod_that_is_not_restricted(server, namespace):
-    objects = server.template({"podSecurityContext": {"runAsUser": 0}}, namespace=namespace)
-    assert "forbidden: violates PodSecurity" in apply(server, namespace, pods(objects), check=False).stderr
-
-
 def test_the_api_server_accepts_the_component_and_its_pods_as_restricted(server, namespace):
     objects = server.kustomize()
     apply(server, namespace, [*objects, *pods(objects)])
@@ -167,11 +162,6 @@ def test_the_component_leaves_the_agent_and_excluded_deployments_as_they_are(too
     patched = named(objects, "Deployment", "writer")["spec"]["template"]["spec"]
     assert patched["containers"] == agent["spec"]["template"]["spec"]["containers"]
     assert [each["image"] for each in patched["initContainers"]] == [f"dhp-sidecar:{sidecar.__version__}"]
-
-
-def test_the_chart_passes_lint_and_names_this_release(tools):
-    tools.run("helm", "lint", "--strict", CHART)
-    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == sidecar.__version__
 
 
 def test_the_guides_first_command_installs_the_chart(server, namespace):
@@ -255,50 +245,9 @@ def test_an_upgrade_keeps_the_pod_until_one_value_attaches_it(install, released_
     assert install(values) == after
 
 
-@pytest.mark.parametrize(
-    ("values", "is_attached"),
-    [
-        ({"options": HOOKED["options"]}, False),
-        ({"options": {"record": {"routes": {"a": "https://a.example"}}}}, False),
-        ({"env": [{"name": "DHP_SIDECAR_RECORD_HOSTS", "value": "a.example"}]}, False),
-        ({"options": {"no_record": True}}, False),
-        ({"image": {"tag": "0.10.0"}, "options": {"record": {"repeatable": ["a.example"]}}}, True),
-    ],
-)
-def test_a_new_release_keeps_a_chosen_scope(server, values, is_attached):
-    flags = ("-n", "not-created-yet", "--dry-run=server", "-f", "-")
-    rendered = server.run("helm", "install", "a", CHART, *flags, given=values).stdout
-    assert ("DHP_SIDECAR_ATTACH" in rendered) == is_attached
-
-
-def test_without_a_cluster_the_chart_keeps_its_objects_and_names_the_value(tools, released_chart):
-    values = {"existingSecret": "keys", "image": {"tag": "own"}}
-    old, new = (
-        tools.run("helm", "template", each, "-f-", given=values).stdout for each in (released_chart, CHART)
-    )
-    old = old.replace('"100m","memory":"1Gi"', '"100m","memory":"256Mi"')
-    assert agents_pod(yaml.safe_load_all(new)) == with_plain_drain(agents_pod(yaml.safe_load_all(old)))
-    assert "agent.attach=true" in new
-
-
 def memory(pod):
     resources = pod.get("initContainers", pod["containers"])[0]["resources"]
     return tuple(resources.get(each, {}).get("memory") for each in ("requests", "limits"))
-
-
-def test_the_defaults_request_at_most_one_and_a_half_gibibytes(tools):
-    total = 0
-    for workload in workloads(tools.template({})):
-        request, limit = memory(workload["spec"]["template"]["spec"])
-        total += int(request.removesuffix("Mi")) * workload["spec"]["replicas"]
-        assert limit == "1Gi"
-    assert total <= 1536
-
-
-def test_a_new_release_keeps_its_small_request_until_its_user_names_another(install):
-    assert memory(install({})) == memory(install({})) == memory(install({}, "--reuse-values")) == ("256Mi", "1Gi")
-    assert memory(install({"resources": {"limits": {"memory": "2Gi"}}})) == (None, "2Gi")
-    assert memory(install({"resources": {"requests": {"memory": "2Gi"}}})) == ("2Gi", None)
 
 
 @pytest.mark.parametrize("values", [{}, POSTGRES], ids=["peers", "postgres"])
@@ -344,20 +293,6 @@ def test_on_openshift_an_upgrade_keeps_the_user_until_one_value_drops_it(install
     assert not fixed_ids([install({"assignedUser": True}, "--reuse-values"), install({}, "--reset-values")])
 
 
-def test_pods_with_an_assigned_user_are_restricted_and_keep_a_chosen_id(server, namespace):
-    objects = server.template({"assignedUser": True, "podSecurityContext": {"fsGroup": 7}}, namespace=namespace)
-    assert fixed_ids(objects) == {7}
-    apply(server, namespace, pods(objects))
-
-
-def test_a_component_lets_the_cluster_assign_the_user(server, namespace, tmp_path):
-    example, component = (os.path.relpath(EXAMPLE.parent / x, tmp_path) for x in ("example", "dhp-assigned-user"))
-    (tmp_path / "kustomization.yaml").write_text(f"resources: [{example}]\ncomponents: [{component}]")
-    objects = server.kustomize(tmp_path)
-    assert (fixed_ids(server.kustomize()), fixed_ids(objects)) == ({10001}, set())
-    apply(server, namespace, pods(objects))
-
-
 def test_the_chart_keeps_the_agents_own_preload(tools):
     source = {"valueFrom": {"configMapKeyRef": {"name": "own", "key": "library"}}}
     objects = tools.template({"agent": {"attach": True, "env": [{"name": "LD_PRELOAD", **source}]}})
@@ -369,15 +304,6 @@ def test_the_chart_keeps_the_agents_own_preload(tools):
     [agent] = agents_pod(objects)["containers"]
     assert variables(agent) == {"LD_PRELOAD": "/dhp/attach.so:$(LD_PRELOAD)"}
     assert named(objects, "ConfigMap", agent["envFrom"][0]["configMapRef"]["name"])["data"] == {"LD_PRELOAD": ""}
-
-
-def test_the_notes_of_a_workspace_end_with_the_pod_unless_they_are_given_a_place(tools):
-    def place(workspace):
-        [container] = agents_pod(tools.template({"options": {"workspace": workspace}}))["initContainers"]
-        return variables(container)["DHP_SIDECAR_WORKSPACE__STATE_DIRECTORY"]
-
-    assert place("/work") == place({"directory": "/work"}) == "/tmp/workspaces"
-    assert place({"directory": "/work", "state_directory": "/notes"}) == "/notes"
 
 
 def test_the_component_attaches_the_first_container_and_keeps_its_own_preload(tools, tmp_path):

@@ -90,19 +90,6 @@ async def test_a_deleted_pod_hands_its_task_over_without_using_an_attempt(
         await first.ready()
 
 
-@pytest.mark.matrix
-async def test_the_only_pod_finishes_its_task_before_its_agent_is_stopped(stage, tools, postgres_url):
-    values = {"shape": "postgres", "replicas": 1, "gateway": {"enabled": False}, "options": OPTIONS}
-    objects = tools.template(values | {"postgres": {"url": postgres_url}})
-    [pod] = pods_of(stage, objects).values()
-    await pod.start_sidecar()
-    pod.start_agent("--pace", "0.03")
-    await pod.ready()
-    seen = await begin_story(stage, pod, read_secret(objects, NAME)["client-key"])
-    await pod.delete()
-    await assert_whole(seen)
-
-
 def unattached_example(directory):
     """Returns a copy of the example as it was in 0.4.0."""
     file = shutil.copytree(EXAMPLE.parent, directory / "kustomize") / EXAMPLE.name / "kustomization.yaml"

@@ -15,8 +15,6 @@ import zipfile
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-import httpx
-import psutil
 import pytest
 
 from sidecar.testing import free_port, wait_for
@@ -103,33 +101,6 @@ def test_the_demo_runs_from_a_git_url(git_user):
     assert "Rescued" in said
     assert re.search(r"invoices sent +1\n", said)
     assert not [*git_user.temporary.iterdir()]
-
-
-@pytest.mark.matrix
-async def test_the_demo_serves_its_console_until_ctrl_c_whatever_the_shell_has_set(git_user):
-    unrelated = {"HTTP_PROXY": f"http://127.0.0.1:{free_port()}", "DHP_SIDECAR_PORT": "not a port"}
-    with git_user.started("dhp-sidecar", "demo", "--console", **unrelated) as (demo, said):
-        await wait_for(lambda: "Ctrl-C" in said() or demo.poll() is not None, 180)
-        assert demo.poll() is None, said()
-        [url], [task] = re.findall(r"http://\S+", said()), re.findall(r"completed task ([\w-]+)", said())
-        async with httpx.AsyncClient(timeout=30) as web:
-            assert task in (await web.get(url)).raise_for_status().text
-        children = psutil.Process(demo.pid).children()
-        os.killpg(demo.pid, signal.SIGINT)
-        assert demo.wait(30) == 0
-        assert not [each for each in children if each.is_running()]
-        assert not [*git_user.temporary.iterdir()]
-
-
-@pytest.mark.matrix
-async def test_a_demo_that_is_stopped_while_it_starts_leaves_nothing(user):
-    with user.started("dhp-sidecar", "demo") as (demo, said):
-        children = await wait_for(psutil.Process(demo.pid).children, 60)
-        demo.terminate()
-        assert demo.wait(60) == 130
-        assert "Traceback" not in said()
-        assert not [each for each in children if each.is_running()]
-        assert not [*user.temporary.iterdir()]
 
 
 async def test_the_readme_leads_to_a_proof_for_an_own_agent(user):

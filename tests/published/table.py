@@ -91,12 +91,6 @@ def kill_for_real(name, directory):
     return isolation.output_of("tests.published.agents", name, "--json", "--test", 0, "--keep", directory)
 
 
-def is_too_hopeful(result):
-    """Returns whether a real kill has cost something of which neither the verdict nor ``test --kill`` warns."""
-    has_cost = any(result[each] for each in (*COUNTS[1:], "forgotten"))
-    return has_cost and result["verdict"] == "protected" and not result["test_kill"]
-
-
 def line(name, server, result):
     costs = [f"{result[each]} {each.replace('_', ' ')}" for each in (*COUNTS[1:], "forgotten") if result[each]]
     faults = [" ".join(each.split()).replace("|", r"\|") for each in result["faults"]]

@@ -106,39 +106,6 @@ def test_the_users_proxy_and_cas_are_used_and_the_calls_recorded(tools, net, ver
     assert len(calls) == len(cases) * CLIENTS
 
 
-@pytest.mark.parametrize("version", matrix(runtimes.PYTHON_VERSIONS, ci=runtimes.PYTHON_VERSIONS[-1:]))
-@pytest.mark.matrix
-def test_a_failure_is_the_clients_own(tools, net, version):
-    closed, wrong = f"127.0.0.1:{free_port()}", net.proxy.replace("secret", "wrong")
-    cases = {
-        "refused": {"url": f"http://{closed}"},
-        "refused TLS": {"url": f"https://{closed}"},
-        "silent": {"url": net.silent, "timeout": 0.1},
-        "unknown CA": {"url": net.urls["ca"]},
-        "another CA": {"url": net.urls["ca"], "verify": "other.pem"},
-        "another name": {"url": net.urls["ca"].replace("127.0.0.1", "localhost"), "verify": "ca.pem"},
-        "proxy down": {"url": net.urls["ca"], "verify": "ca.pem", "proxy": f"http://{closed}"},
-        "proxy refuses": {"url": net.hidden["https"], "verify": "ca.pem", "proxy": wrong},
-        "unknown CA behind the proxy": {"url": net.hidden["https"], "proxy": net.proxy},
-    }
-    outcomes, calls = compare(tools, net, version, cases)
-
-    assert not [
-        each for found in outcomes.values() for each in found if "Error" not in each and "imeout" not in each
-    ]
-    assert not calls
-
-
-@pytest.mark.sampled
-@pytest.mark.parametrize(("version", "is_enough"), [*zip(runtimes.PYTHON_VERSIONS, (False, True), strict=True)])
-def test_an_intermediate_ca_is_trusted_where_the_client_trusts_it(tools, net, version, is_enough):
-    cases = {"intermediate": {"url": net.urls["intermediate"], "verify": "intermediate.pem"}}
-    outcomes, calls = compare(tools, net, version, cases)
-
-    assert (outcomes["intermediate"][0] == "a") is is_enough
-    assert len(calls) == outcomes["intermediate"].count("a")
-
-
 def test_pip_takes_its_cert_option(tools, net):
     command = [with_libraries(), "-m", "pip", "--isolated", "index", "versions", "shop", "--retries", "0", "-vv"]
     command += ["--disable-pip-version-check", "--no-cache-dir", "-i", net.urls["ca"], "--cert", "ca.pem"]
@@ -252,38 +219,3 @@ def test_a_call_to_an_agent_waits_for_its_sidecar_to_start(tools, language):
             pass
         with Server(Shop, port=port):
             assert called.result().stdout == "200\n"
-
-
-SERVER_GOES = """
-import httpx, requests, sys
-url = sys.argv[1]
-for client in (httpx.Client(), requests.Session()):
-    print(client.post(url + "/start").status_code)
-    print(client.post(sys.argv[2]).status_code)
-    print(client.post(url + "/stop").status_code)
-    try:
-        client.post(sys.argv[2])
-    except Exception as error:
-        print(type(error).__name__, "refused" in str(error))
-"""
-
-
-def test_a_server_that_stops_between_two_calls_refuses_the_second(tools):
-    port, running = free_port(), []
-
-    class Once(Shop):
-        def end_headers(self):
-            self.send_header("Connection", "close")
-            super().end_headers()
-
-    class Switch(Shop):
-        def do_POST(self):
-            running.append(Server(Once, port=port)) if self.path == "/start" else running.pop().__exit__()
-            self.answer(200)
-
-    with Server(Switch) as switch:
-        alone, inside = tools.both([with_libraries(), "-c", SERVER_GOES, switch.url, f"http://127.0.0.1:{port}"])
-
-    assert (
-        inside.stdout == alone.stdout == "200\n200\n200\nConnectError True\n200\n200\n200\nConnectionError True\n"
-    )

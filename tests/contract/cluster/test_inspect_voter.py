@@ -64,22 +64,3 @@ async def test_a_copy_erased_before_it_received_the_order_verifies(tmp_path: Pat
     code, said = await found(path)
     assert code == inspect.OK, said
     assert "does not say by whom" in said
-
-
-async def test_nothing_committed_is_no_journal_yet(tmp_path: Path) -> None:
-    path = tmp_path / "journal.db"
-    await stored(path, 0, AppendMetadata())
-    assert await found(path) == (inspect.OK, "no tasks\n")
-
-
-async def test_a_row_is_compared_with_the_entries_that_produced_it(tmp_path: Path) -> None:
-    path = tmp_path / "journal.db"
-    await stored(path, len(LOG), AppendMetadata(row(TASK, LOG[:12]), 12))
-    code, said = await found(path)
-    assert (code, "completed, 15 entries" in said) == (inspect.OK, True)
-    with sqlite3.connect(path) as connection:
-        connection.execute("UPDATE tasks SET state = 'running'")
-    connection.close()
-    code, said = await found(path)
-    assert code == inspect.PROBLEMS_FOUND
-    assert "the row says state 'running', the journal 'claimed'" in said

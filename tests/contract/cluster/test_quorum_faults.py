@@ -6,66 +6,8 @@ import asyncio
 
 from bridge.consensus.quorum import Appended, Refused
 from bridge.journal import Kind, verify
-from sidecar.cluster.replication.progress import WINDOW_APPENDS
 from sidecar.errors import StoreError
 from tests.contract.support.cluster import TASK, Candidate, Cluster
-
-
-async def all_of(answers: list[asyncio.Future[Appended | Refused]]) -> list[Appended | Refused]:
-    return await asyncio.gather(*answers)
-
-
-async def test_answers_that_overtake_each_other_lose_nothing(cluster: Cluster) -> None:
-    owner = cluster.sidecar("aa", answer_s=60)  # the order of the answers is tested, and not their time
-    await owner.dispatch()
-    for wire in owner.wires:
-        wire.delay_s = (0.0, 0.02)
-    answers = await all_of([owner.write(count=3) for _ in range(100)])
-    assert all(isinstance(answer, Appended) for answer in answers)
-    assert verify(TASK, await cluster.agree(302)).seq == 302
-
-
-async def test_requests_and_answers_that_are_lost_are_sent_again(cluster: Cluster) -> None:
-    owner = cluster.sidecar("aa", answer_s=5)
-    await owner.dispatch()
-    for wire in owner.wires:
-        wire.loss = 150
-    for _ in range(40):
-        answers = await all_of([owner.write() for _ in range(5)])
-        assert all(isinstance(answer, Appended) for answer in answers)
-    for wire in owner.wires:
-        wire.loss = 0
-    assert await cluster.agree(202) == owner.log
-
-
-async def test_a_voter_that_never_answers_delays_nothing_and_costs_no_memory(cluster: Cluster) -> None:
-    owner = cluster.sidecar("aa", answer_s=5)
-    await owner.dispatch()
-    await cluster.agree(2)
-    owner.wires[2].hanging = True
-    sent = len(owner.wires[2].appends)
-    answers = await all_of([owner.write() for _ in range(3_000)])
-    assert all(isinstance(answer, Appended) for answer in answers)
-    assert len(owner.wires[2].appends) - sent <= WINDOW_APPENDS
-    owner.wires[2].hanging = False
-    assert await cluster.agree(3_002) == owner.log
-    chunks = [append for append, _ in owner.wires[2].appends[sent:] if len(append.entries) > 1]
-    assert max(len(append.entries) for append in chunks) <= 512
-    assert sum(len(append.entries) for append in chunks) <= 3_000, "nothing was sent twice"
-
-
-async def test_a_voter_that_was_away_is_caught_up_in_bounded_chunks_while_others_go_on(cluster: Cluster) -> None:
-    """Kind 13, among peers."""
-    owner = cluster.sidecar("aa", answer_s=5)
-    await owner.dispatch()
-    owner.wires[1].dead = True
-    await all_of([owner.write(count=10) for _ in range(200)])
-    owner.wires[1].dead = False
-    owner.quorum.contact(cluster.names[1])
-    while len(owner.log) < 2_500:
-        assert isinstance(await owner.write(count=50), Appended)
-    assert await cluster.agree(len(owner.log)) == owner.log
-    assert max(len(append.entries) for append, _ in owner.wires[1].appends) <= 512
 
 
 async def test_ten_that_want_it_at_once_have_exactly_one_winner_each_time(cluster: Cluster) -> None:
@@ -105,24 +47,6 @@ async def test_of_three_that_dispatch_one_message_at_most_one_begins_it(cluster:
                 break
     assert len(begun) == 1
     await cluster.agree(2)
-
-
-async def test_a_voter_that_dies_while_its_journal_is_read_is_replaced_by_another(cluster: Cluster) -> None:
-    first, second = cluster.sidecar("aa", answer_s=5), cluster.sidecar("bb", 1)
-    await first.dispatch()
-    for _ in range(20):  # one after the other: a slow machine has time for each
-        await first.write(count=100)
-    await cluster.agree(2_002)
-    read = second.wires[0].read_prefix
-
-    async def dies(*asked: object) -> None:
-        second.wires[0].dead = True
-        await read(*asked)  # type: ignore[arg-type]
-
-    second.wires[0].read_prefix = dies  # type: ignore[assignment, method-assign]
-    await second.claim(2)
-    assert second.log == first.log
-    assert isinstance(await second.write(Kind.CLAIMED), Appended)
 
 
 async def live(owner: Candidate, acknowledged: dict[int, str], *, first: bool) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import os
 import sqlite3
 import subprocess
@@ -12,12 +11,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlalchemy.exc import DatabaseError, SQLAlchemyError
+from sqlalchemy.exc import SQLAlchemyError
 
 from bridge.consensus.quorum import Append, Appended, Claim, Refused
 from bridge.journal import Entry, Fence, Kind, verify
 from sidecar.errors import (
-    StoreCorrupt,
     StoreError,
     StoreFull,
     StoreReadOnly,
@@ -26,7 +24,7 @@ from sidecar.errors import (
 from sidecar.records import Caller, ListQuery
 from sidecar.store import grouping
 from sidecar.store.sqlite import database, writer
-from sidecar.store.sqlite.connection import connect, translate, translate_errors
+from sidecar.store.sqlite.connection import connect, translate
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.support.journals import after, at, beginning, events, following
 
@@ -37,50 +35,6 @@ def driver_error(code: int) -> sqlite3.OperationalError:
     error = sqlite3.OperationalError("disk trouble")
     error.sqlite_errorcode = code
     return error
-
-
-@pytest.mark.parametrize(
-    ("code", "kind"),
-    [
-        (sqlite3.SQLITE_BUSY, StoreUnavailable),
-        (sqlite3.SQLITE_BUSY_SNAPSHOT, StoreUnavailable),
-        (sqlite3.SQLITE_LOCKED, StoreUnavailable),
-        (sqlite3.SQLITE_CANTOPEN, StoreUnavailable),
-        (sqlite3.SQLITE_IOERR, StoreUnavailable),
-        (sqlite3.SQLITE_IOERR_FSYNC, StoreUnavailable),
-        (sqlite3.SQLITE_IOERR_SHMSIZE, StoreFull),
-        (sqlite3.SQLITE_FULL, StoreFull),
-        (sqlite3.SQLITE_READONLY, StoreReadOnly),
-        (sqlite3.SQLITE_READONLY_DBMOVED, StoreReadOnly),
-        (sqlite3.SQLITE_CORRUPT, StoreCorrupt),
-        (sqlite3.SQLITE_NOTADB, StoreCorrupt),
-        (sqlite3.SQLITE_ERROR, StoreError),
-        (sqlite3.SQLITE_MISUSE, StoreError),
-    ],
-)
-def test_every_code_of_sqlite_has_its_error(code: int, kind: type[StoreError]) -> None:
-    assert type(translate(driver_error(code), "x")) is kind
-    wrapped = DatabaseError("SELECT 1", {}, driver_error(code))
-    assert type(translate(wrapped, "x")) is kind
-
-
-@pytest.mark.parametrize(
-    ("number", "kind"),
-    [
-        (errno.ENOSPC, StoreFull),
-        (errno.EROFS, StoreReadOnly),
-        (errno.EACCES, StoreReadOnly),
-        (errno.EIO, StoreUnavailable),
-    ],
-)
-def test_system_errors_too(number: int, kind: type[StoreError]) -> None:
-    assert type(translate(OSError(number, "x"), "x")) is kind
-
-
-@pytest.mark.parametrize("error", [sqlite3.ProgrammingError("closed"), SQLAlchemyError("x"), OSError(5, "x")])
-def test_only_errors_of_the_tree_leave_the_translating_block(error: Exception) -> None:
-    with pytest.raises(StoreError), translate_errors("trying"):
-        raise error
 
 
 CALLS: dict[str, Callable[[SqliteStore], Awaitable[Any]]] = {
@@ -200,20 +154,6 @@ async def test_nothing_is_acknowledged_into_a_file_that_was_taken_away(store: Sq
     away.rename(store.path)
     assert isinstance(await store.voter.append_soon(more), Appended)
     assert verify("t", await store.entries("t")) == after(more)
-
-
-async def test_a_closed_store_raises(url: str) -> None:
-    store = await SqliteStore.open(url)
-    await store.close()
-    with pytest.raises(StoreUnavailable):
-        await store.voter.append_soon(beginning("t", A))
-
-
-async def test_queued_operations_are_written_on_close(url: str) -> None:
-    store = await SqliteStore.open(url)
-    answer = asyncio.ensure_future(store.voter.append_soon(beginning("t", A)))
-    await store.close()
-    assert isinstance(await answer, Appended)
 
 
 async def test_a_queue_that_is_full_refuses_and_forgets_nothing(

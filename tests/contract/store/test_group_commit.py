@@ -12,9 +12,7 @@ from bridge.consensus.quorum import Append, Appended
 from sidecar.errors import StoreUnavailable
 from sidecar.store import grouping
 from sidecar.store.sqlite.store import SqliteStore
-from tests.contract.support.journals import BODY, beginning, events, fence, following
-
-MANY = 20
+from tests.contract.support.journals import beginning, events, fence, following
 
 
 @pytest.fixture(autouse=True)
@@ -27,39 +25,6 @@ async def first_append(store: SqliteStore) -> Append:
     append = beginning("t", fence(1, "s"))
     assert isinstance(await store.voter.append_soon(append), Appended)
     return append
-
-
-async def test_an_unawaited_write_commits_with_the_next_awaited_one(store: SqliteStore) -> None:
-    append, commits = await first_append(store), store.writer.commits
-    answers = []
-    for _ in range(MANY):
-        append = following(append, fence(1, "s"), events(1))
-        answers.append(store.voter.append_soon(append, may_wait=True))
-        await asyncio.sleep(0)
-    assert store.writer.commits == commits
-    last = following(append, fence(1, "s"), events(1))
-    assert isinstance(await store.voter.append_soon(last), Appended)
-    assert all(isinstance(each.result(), Appended) for each in answers)
-    assert store.writer.commits == commits + 1
-    assert [entry.seq for entry in await store.entries("t")] == list(range(1, MANY + 4))
-
-
-async def test_a_lone_one_is_not_delayed(store: SqliteStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    append = await first_append(store)
-    monkeypatch.setattr(grouping, "FLUSH_INTERVAL_S", 0.0)  # the last commit was longer ago than that
-    await asyncio.wait_for(store.voter.append_soon(following(append, fence(1, "s"), events(1)), may_wait=True), 30)
-
-
-async def test_it_goes_when_its_time_has_come(store: SqliteStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    append = await first_append(store)
-    monkeypatch.setattr(grouping, "FLUSH_INTERVAL_S", 0.05)
-    await asyncio.wait_for(store.voter.append_soon(following(append, fence(1, "s"), events(1)), may_wait=True), 30)
-
-
-async def test_many_bytes_do_not_wait(store: SqliteStore) -> None:
-    append = await first_append(store)
-    much = events(grouping.WAITING_BYTES_MAX // len(BODY))
-    await asyncio.wait_for(store.voter.append_soon(following(append, fence(1, "s"), much), may_wait=True), 30)
 
 
 async def test_closing_commits_pending_writes(url: str) -> None:

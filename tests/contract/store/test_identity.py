@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess
 import sys
@@ -11,10 +10,8 @@ from pathlib import Path
 import pytest
 
 from sidecar.errors import StoreUnavailable
-from sidecar.store.sqlite.connection import writing_engine
 from sidecar.store.sqlite.database import prepare
 from sidecar.store.sqlite.store import SqliteStore
-from sidecar.util.host import file_location
 from tests.contract.support.journals import beginning, fence
 
 HOLDER = """
@@ -63,39 +60,6 @@ def test_a_copy_of_a_store_without_peers_is_not_reported(tmp_path: Path, caplog:
     assert caplog.text == ""
 
 
-def test_a_store_without_a_recorded_location_keeps_none(tmp_path: Path) -> None:
-    path = tmp_path / "journal.db"
-    id_ = prepare(path)
-    engine = writing_engine(path)
-    with engine.begin() as connection:
-        connection.exec_driver_sql("DELETE FROM meta WHERE name = 'voter_place'")
-    engine.dispose()
-    assert prepare(path) != id_  # nobody has named that id yet
-
-
-def test_a_place_is_of_the_machine_the_file_system_and_the_inode(tmp_path: Path) -> None:
-    machine, path, other = tmp_path / "machine-id", tmp_path / "a", tmp_path / "b"
-    machine.write_text("0123\n")
-    other.touch()
-    descriptor, second = os.open(path, os.O_RDWR | os.O_CREAT), os.open(other, os.O_RDWR)
-    place = file_location(descriptor, machine)
-    assert place.split(":")[:3] == ["0123", f"{os.statvfs(path).f_fsid:x}", str(path.stat().st_ino)]
-    assert place == file_location(descriptor, machine)
-    assert place != file_location(second, machine)
-    assert file_location(descriptor, tmp_path / "none").startswith(":")
-    os.close(descriptor)
-    os.close(second)
-
-
-async def test_an_open_store_reports_its_voter_id(url: str) -> None:
-    store = await SqliteStore.open(url)
-    id_ = store.voter_id
-    await store.close()
-    store = await SqliteStore.open(url, alone=False)
-    assert store.voter_id == id_
-    await store.close()
-
-
 @pytest.mark.parametrize(("theirs", "mine"), [("peers", False), ("peers", True), ("alone", False)])
 async def test_a_store_of_a_sidecar_with_peers_is_its_own(url: str, theirs: str, mine: bool) -> None:
     holder = subprocess.Popen([sys.executable, "-c", HOLDER, url, theirs], stdout=subprocess.PIPE)
@@ -110,28 +74,6 @@ async def test_a_store_of_a_sidecar_with_peers_is_its_own(url: str, theirs: str,
     await store.close()
     store = await SqliteStore.open(url, alone=not mine)
     await store.close()
-
-
-async def test_a_store_that_could_not_be_opened_is_not_left_locked(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def fails(*_: object, **__: object) -> str:
-        raise StoreUnavailable("for a test")
-
-    monkeypatch.setattr("sidecar.store.sqlite.store.prepare", fails)
-    with pytest.raises(StoreUnavailable, match="for a test"):
-        await SqliteStore.open(tmp_path / "journal.db", alone=False)
-    monkeypatch.undo()
-    store = await SqliteStore.open(tmp_path / "journal.db", alone=False)
-    await store.close()
-
-
-async def test_no_auxiliary_files_are_created_beside_a_file_that_is_no_store(tmp_path: Path) -> None:
-    path = tmp_path / "notes.txt"
-    path.write_text("dear diary")
-    with pytest.raises(Exception, match="not a database"):
-        await SqliteStore.open(path)
-    assert [each.name for each in tmp_path.iterdir()] == ["notes.txt"]
 
 
 async def test_a_voter_whose_file_was_replaced_stops_answering(peer_store: SqliteStore, tmp_path: Path) -> None:

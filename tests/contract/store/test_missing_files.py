@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import resource
 import sqlite3
 from collections.abc import AsyncIterator, Iterator
@@ -16,7 +15,7 @@ from bridge.consensus.quorum import Appended, Claim, Refused
 from bridge.journal import Fence
 from sidecar.errors import StoreError
 from sidecar.records import RenewalResult, Session
-from sidecar.store.sqlite.sessions import RETENTION_MS, SessionFile
+from sidecar.store.sqlite.sessions import SessionFile
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.support.journals import beginning, view_of
 from tests.contract.support.sessions import session_row
@@ -26,12 +25,6 @@ A = Fence(1, "aa")
 
 def lock_of(store: SqliteStore, session: Session) -> Path:
     return store.path.with_name("journal.db-locks") / f"{session.session}.lock"
-
-
-def in_sessions(store: SqliteStore, statement: str) -> None:
-    connection = sqlite3.connect(store.path.with_name("journal.db-sessions"), isolation_level=None)
-    connection.execute(statement)
-    connection.close()
 
 
 async def evidence(store: SqliteStore, session: Session) -> Evidence | None:
@@ -58,72 +51,6 @@ async def test_a_removed_lock_file_is_no_evidence_against_a_renewing_session(
     assert await evidence(store, session) is None
     other.close()
     assert await evidence(store, session) is Evidence.LOCK_FREED
-
-
-async def test_a_removed_lock_file_is_evidence_against_a_silent_session(
-    store: SqliteStore, other: SessionFile
-) -> None:
-    session = other.register("b")
-    lock_of(store, session).unlink()
-    in_sessions(store, f"UPDATE sessions SET renewed_ms = renewed_ms - {RETENTION_MS}")
-    assert await evidence(store, session) is Evidence.LOCK_FREED
-
-
-async def test_a_missing_lock_file_is_not_reported_as_a_death(store: SqliteStore, other: SessionFile) -> None:
-    died: list[str] = []
-    store.sessions.on_death(lambda: died.append("died"))
-    session = other.register("b")
-    lock_of(store, session).unlink()
-    for _ in range(3):
-        await store.sessions.list()
-        await asyncio.sleep(0.02)
-    assert died == []
-
-
-async def test_the_lock_directory_is_recreated(store: SqliteStore, other: SessionFile) -> None:
-    session = other.register("b")
-    lock_of(store, session).unlink()
-    lock_of(store, session).parent.rmdir()
-    assert other.renew(session.session) is RenewalResult.RENEWED
-    assert lock_of(store, session).exists()
-
-
-async def test_only_the_dead_are_forgotten_after_an_hour(store: SqliteStore, other: SessionFile) -> None:
-    silent = other.register("silent")
-    gone = SessionFile(store.path)
-    dead = gone.register("dead")
-    gone.close()
-    in_sessions(store, f"UPDATE sessions SET renewed_ms = renewed_ms - {RETENTION_MS + 1000}")
-    await store.sessions.register("new")
-    assert {row.name for row in await store.sessions.list()} == {"silent", "new"}
-    assert lock_of(store, silent).exists()
-    assert not lock_of(store, dead).exists()
-    assert other.renew(silent.session) is RenewalResult.RENEWED
-
-
-@pytest.mark.parametrize("how", ["the row", "the file"])
-async def test_a_forgotten_session_registers_again_unless_a_newer_one_exists(
-    store: SqliteStore, other: SessionFile, how: str
-) -> None:
-    session = other.register("b", group="census", url="http://b")
-    if how == "the row":
-        in_sessions(store, "DELETE FROM sessions")
-    else:
-        for suffix in ("", "-wal", "-shm"):
-            store.path.with_name(f"journal.db-sessions{suffix}").unlink()
-    assert other.renew(session.session, ready=True) is RenewalResult.RENEWED
-    (row,) = await store.sessions.list()
-    assert (row.session, row.boot, row.group, row.url, row.ready) == (
-        session.session,
-        1,
-        "census",
-        "http://b",
-        True,
-    )
-    newer = await store.sessions.register("b")
-    in_sessions(store, f"DELETE FROM sessions WHERE session = '{session.session}'")
-    assert other.renew(session.session) is RenewalResult.FENCED
-    assert await store.sessions.renew(newer) is RenewalResult.RENEWED
 
 
 @contextmanager

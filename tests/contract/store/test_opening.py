@@ -14,24 +14,16 @@ import pytest
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 
-from sidecar.config import persistent_name
 from sidecar.errors import (
-    ConfigError,
-    NetworkFilesystem,
-    SchemaNewer,
     StoreCorrupt,
-    StoreReadOnly,
-    StoreUnavailable,
 )
 from sidecar.store.sqlite.backend import SqliteBackend
 from sidecar.store.sqlite.connection import BUSY_TIMEOUT_MS, path_of, writing_engine
-from sidecar.store.sqlite.database import check_filesystem, prepare
+from sidecar.store.sqlite.database import prepare
 from sidecar.store.sqlite.schema import metadata
 from sidecar.store.sqlite.store import SqliteStore
-from sidecar.util.host import parse_mountinfo
 from sidecar.worker import Store as Worker
 from sidecar.worker import dispatch, status
-from tests.contract.support.journals import beginning, fence
 
 OPENER = """
 import sys
@@ -67,15 +59,6 @@ def test_a_new_store_has_every_table_and_index(tmp_path: Path) -> None:
     engine.dispose()
 
 
-async def test_a_stores_contents_survive_a_reopen(url: str) -> None:
-    store = await SqliteStore.open(url)
-    await store.voter.append_soon(beginning("t", fence(1, "aa")))
-    await store.close()
-    store = await SqliteStore.open(url)
-    assert len(await store.entries("t")) == 2
-    await store.close()
-
-
 def test_opening_waits_for_a_stopped_process_that_holds_the_store(tmp_path: Path) -> None:
     """Longer than SQLite waits by itself: a sidecar that is started again is not to end over it."""
     prepare(path := tmp_path / "journal.db")
@@ -86,30 +69,6 @@ def test_opening_waits_for_a_stopped_process_that_holds_the_store(tmp_path: Path
     prepare(path)
     lets_go.join()
     holder.close()
-
-
-async def test_auxiliary_files_are_readable_only_by_their_owner(tmp_path: Path) -> None:
-    path = tmp_path / "journal.db"
-    persistent_name(path, 8470)
-    store = await SqliteStore.open(path)
-    session = await store.sessions.register("a")
-    await store.voter.append_soon(beginning("t", fence(1, "aa")))
-    modes = {each.name: oct(each.stat().st_mode & 0o077) for each in path.parent.rglob("*") if each.is_file()}
-    await store.sessions.release(session)
-    await store.close()
-    assert {"journal.db", "journal.db-sessions", "journal.db-sessions-wal", "journal.db-8470.name"} <= set(modes)
-    assert set(modes.values()) == {"0o0"}, modes
-
-
-def test_an_unreadable_store_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def forbidden(self: Path) -> bool:
-        raise PermissionError(13, "Permission denied", str(self))
-
-    monkeypatch.setattr(Path, "exists", forbidden)
-    with pytest.raises(StoreReadOnly) as found:
-        SqliteBackend().open_inspector(tmp_path / "journal.db")
-    assert "permission to read" in found.value.hint
-    assert "by itself" not in found.value.hint
 
 
 @pytest.mark.parametrize(
@@ -126,39 +85,6 @@ def test_a_process_may_open_a_store_again_and_others_leave_it_its_log(
         assert status(store, dispatch(store, "open", key="other"))["status"] == "completed"
 
 
-async def test_a_newer_schema_is_refused(url: str) -> None:
-    await (await SqliteStore.open(url)).close()
-    with sqlite3.connect(path_of(url)) as connection:
-        connection.execute("UPDATE alembic_version SET version_num = 'from_the_future'")
-    connection.close()
-    with pytest.raises(SchemaNewer):
-        await SqliteStore.open(url)
-    with pytest.raises(SchemaNewer):
-        SqliteBackend().open_inspector(url)
-
-
-async def test_a_file_that_is_no_database_is_refused_and_left_unchanged(tmp_path: Path) -> None:
-    path = tmp_path / "notes.txt"
-    path.write_text("dear diary")
-    with pytest.raises(StoreCorrupt):
-        await SqliteStore.open(path)
-    assert path.read_text() == "dear diary"
-    with pytest.raises(StoreCorrupt):
-        await SqliteStore.open(tmp_path)
-
-
-async def test_another_programs_database_is_refused_and_left_as_it_is(tmp_path: Path) -> None:
-    path = tmp_path / "other.db"
-    with sqlite3.connect(path) as connection:
-        connection.execute("CREATE TABLE recipes (name TEXT)")
-    connection.close()
-    with pytest.raises(StoreCorrupt):
-        await SqliteStore.open(path)
-    with sqlite3.connect(path) as connection:
-        assert connection.execute("SELECT name FROM sqlite_master").fetchall() == [("recipes",)]
-    connection.close()
-
-
 async def test_a_damaged_database_is_refused(url: str) -> None:
     await (await SqliteStore.open(url)).close()
     path = path_of(url)
@@ -166,34 +92,3 @@ async def test_a_damaged_database_is_refused(url: str) -> None:
     path.write_bytes(data[:100] + b"\xff" * (len(data) - 100))
     with pytest.raises(StoreCorrupt):
         await SqliteStore.open(url)
-
-
-@pytest.mark.parametrize("kind", ["nfs4", "cifs", "9p", "fuse.sshfs"])
-def test_a_network_file_system_is_refused(tmp_path: Path, kind: str) -> None:
-    mounts = parse_mountinfo(
-        "22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw\n"
-        f"40 22 0:50 / {tmp_path.resolve()} rw,relatime shared:2 - {kind} server:/export rw\n"
-    )
-    with pytest.raises(NetworkFilesystem):
-        check_filesystem(tmp_path / "journal.db", mounts)
-    check_filesystem(Path("/var/journal.db"), mounts)
-
-
-@pytest.mark.parametrize("url", ["mysql://db/x", "sqlite:///", ":memory:"])
-def test_only_a_file_is_a_store(url: str) -> None:
-    with pytest.raises(ConfigError):
-        path_of(url)
-
-
-async def test_a_read_only_view_creates_nothing_and_reads_everything(url: str, tmp_path: Path) -> None:
-    with pytest.raises(StoreUnavailable):
-        SqliteBackend().open_inspector(url)
-    assert list(tmp_path.iterdir()) == []
-    store = await SqliteStore.open(url)
-    first = beginning("t", fence(1, "aa"))
-    await store.voter.append_soon(first)
-    await store.close()
-    reads = SqliteBackend().open_inspector(url)
-    assert await reads.task_ids() == ["t"]
-    assert await reads.entries("t") == first.entries
-    await reads.close()

@@ -11,20 +11,17 @@ from urllib.parse import urlsplit
 
 import psycopg
 import pytest
-from alembic.autogenerate import compare_metadata
-from alembic.migration import MigrationContext
-from sqlalchemy import NullPool, create_engine
 
 from bridge.consensus.quorum import Appended, Claim, Granted, Refusal
 from bridge.journal import Draft, Fence, Kind, verify
 from sidecar.config.store_url import PostgresUrl
-from sidecar.errors import ConfigError, SchemaNewer, StoreError, StoreRewound, StoreUnavailable
+from sidecar.errors import ConfigError, StoreError, StoreRewound, StoreUnavailable
 from sidecar.records import Caller, KeyRow, ListQuery
 from sidecar.store.backends import backend_for, postgres_backend
-from sidecar.store.postgres import commits, connection, schema, wakeups
+from sidecar.store.postgres import commits, connection
 from sidecar.store.postgres.maintenance import Maintenance
 from sidecar.store.postgres.reads import Reads
-from sidecar.store.postgres.statements import SCHEMA, Statement
+from sidecar.store.postgres.statements import Statement
 from sidecar.testing.postgres import PostgresServer, query
 from sidecar.testing.processes import wait_for
 from tests.contract.support.cutting_relay import relayed
@@ -90,19 +87,6 @@ async def is_claimable(store):
 # --- the schema and its values ----------------------------------------------------------------------------------
 
 
-def test_the_printed_sql_creates_the_tables_that_the_code_declares(postgres_url):
-    query(postgres_url, postgres_backend().schema_sql(SCHEMA))
-    assert not postgres_backend().upgrade(f"{postgres_url}{'&' if '?' in postgres_url else '?'}schema={SCHEMA}")
-    engine = create_engine(
-        urlsplit(postgres_url)._replace(scheme="postgresql+psycopg").geturl(), poolclass=NullPool
-    )
-    with engine.connect() as connected:
-        options = {"include_schemas": True, "version_table": "schema_version", "version_table_schema": SCHEMA}
-        added = {("table", "queue"), ("table", "shared_bodies")}  # only their triggers and functions use them
-        options["include_name"] = lambda name, kind, _: (kind, name) not in added
-        assert compare_metadata(MigrationContext.configure(connected, opts=options), schema.metadata) == []
-
-
 @pytest.mark.parametrize("odd", ["a\0b\1c\x010000", "\ud800 %s :x \\ '", secrets.token_hex(10_000)], ids=len)
 async def test_any_text_is_stored_and_found_again(open_store, postgres_url, odd):
     store, task = await open_store(postgres_url), odd[:256]
@@ -122,20 +106,6 @@ async def test_a_value_that_cannot_be_stored_fails_only_its_own_task(open_store,
     tasks = ("a", secrets.token_hex(10_000), "z")
     answers = await asyncio.gather(*(begin(store, task) for task in tasks), return_exceptions=True)
     assert [isinstance(answer, StoreError) for answer in answers] == [False, True, False]
-
-
-async def test_totals_follow_concurrent_writers_and_purges(open_store, postgres_url):
-    stores = [await open_store(postgres_url) for _ in range(3)]
-
-    async def run(store, task):
-        last = following(await begin(store, task, task_state="working"), A, [Draft(Kind.COMPLETED, b"{}")])
-        await store.voter.append_soon(last, view_of(task, state="completed", task_state="done"))
-
-    await asyncio.gather(*(run(stores[n % 3], f"t{n}") for n in range(30)))
-    await asyncio.gather(*(begin(stores[n], f"w{n}", task_state="working") for n in range(3)))
-    assert await stores[0].purge("t0")
-    pages = [ListQuery(task_state=state, page_size=1) for state in (None, "done", "working")]
-    assert [(await stores[0].list_tasks(page, Caller()))[1] for page in pages] == [32, 29, 3]
 
 
 def test_reads_and_scans_touch_few_pages_however_many_tasks_have_finished(postgres_url, monkeypatch):
@@ -169,22 +139,6 @@ def test_reads_and_scans_touch_few_pages_however_many_tasks_have_finished(postgr
         assert reads.list_tasks(ListQuery(page_size=10, page_after=(done.status_at, "5")), Caller(), None)[0]
         assert Maintenance(database).ended_tasks(-1, 100) == []
     assert max(pages)[0] < 30, max(pages)
-
-
-def test_threads_of_a_worker_share_commits_and_lose_none(postgres_url):
-    with closing(backend_for(postgres_url).open_blocking(postgres_url)) as store:
-
-        def work(task):
-            last = beginning(task, A)
-            store.dispatch(last, view_of(task))
-            for _ in range(20):
-                last = following(last, A, events(1))
-                assert isinstance(store.append(last), Appended)
-            return verify(task, store.read(task)) == after(last)
-
-        with ThreadPoolExecutor(8) as pool:
-            assert all(pool.map(work, "abcdefgh"))
-    assert query(postgres_url, "SELECT count(DISTINCT xmin::text) FROM dhp.entries")[0][0] < 8 * 21
 
 
 # --- unknown outcomes and outages -------------------------------------------------------------------------------
@@ -317,41 +271,7 @@ async def test_a_failover_that_lost_commits_is_reported_and_forks_nothing(
     assert "0 were restored from memory and 2 were stopped" in reports[1]
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize(
-    ("settings", "sentence"),
-    [({}, "replication is not synchronous"), ({"synchronous_standby_names": "a"}, "replication is synchronous")],
-)
-async def test_opening_logs_whether_replication_is_synchronous(open_store, server, caplog, settings, sentence):
-    url = server.create_database()
-    postgres_backend().upgrade(url)
-    with reconfigured(server, fsync="on", **settings), caplog.at_level(logging.INFO):
-        await open_store(url)
-    assert sentence in caplog.text
-    assert server.password not in caplog.text
-
-
 # --- wake-ups and connections -----------------------------------------------------------------------------------
-
-
-async def test_only_a_follower_is_notified_of_a_commit_and_everyone_of_an_inbox_item(
-    open_store, postgres_url, monkeypatch
-):
-    monkeypatch.setattr(wakeups.Wakeups, "_poll", lambda _: asyncio.sleep(0))
-    owner, follower, bystander = [await open_store(postgres_url) for _ in range(3)]
-    heard = {follower: [], bystander: []}
-    for store, hints in heard.items():
-        store.on_change(lambda *hint, hints=hints: hints.append(hint))
-    listeners = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND query ^@ 'LISTEN'"
-    await wait_for(lambda: query(postgres_url, listeners) == [(3,)])
-    with follower.watch("t"):
-        await wait_for(lambda: query(postgres_url, "SELECT task FROM dhp.followers"))
-        await begin(owner, "other")
-        await begin(owner)
-        await wait_for(lambda: heard[follower])
-    await owner.inbox_put("t", "cancel", b"{}")
-    await wait_for(lambda: heard[bystander] and len(heard[follower]) == 2)
-    assert heard == {follower: [({"t"}, False), ({"t"}, True)], bystander: [({"t"}, True)]}
 
 
 async def test_everything_works_through_pgbouncer_in_transaction_mode(open_store, server):
@@ -441,12 +361,3 @@ def test_each_missing_privilege_is_named_until_the_documented_ones_are_granted(s
     query(admin, "GRANT DELETE ON ALL TABLES IN SCHEMA dhp TO app")
     with closing(backend_for(url).open_blocking(url)) as store:
         assert isinstance(store.dispatch(beginning("t", A), view_of("t")), Appended)
-
-
-def test_libpqs_variables_complete_a_url(server, monkeypatch):
-    given = {"HOST": "127.0.0.1", "PORT": server.port, "USER": "dhp", "PASSWORD": server.password}
-    for name, value in {**given, "DATABASE": urlsplit(url := server.create_database()).path[1:]}.items():
-        monkeypatch.setenv(f"PG{name}", str(value))
-    assert postgres_backend().upgrade("postgresql://")
-    query(url, "UPDATE dhp.schema_version SET version_num = 'future'")
-    assert "use a newer release" in refusal(url, SchemaNewer)

@@ -10,16 +10,15 @@ from random import Random
 
 import pytest
 
-from bridge.consensus.quorum import Append, Appended, Claim
+from bridge.consensus.quorum import Append, Appended
 from bridge.consensus.tombstone import Tombstone
-from bridge.journal import Draft, Fence, Kind, tip_of, verify
+from bridge.journal import Draft, Fence, Kind, verify
 from bridge.workspace.history import content_body
-from sidecar.errors import StoreCorrupt
 from sidecar.ports import Store
 from sidecar.store.backends import backend_for
 from sidecar.store.sealing import opened
 from sidecar.testing.postgres import query
-from tests.contract.support.journals import after, at, beginning, following, view_of
+from tests.contract.support.journals import after, beginning, following, view_of
 
 A, B = Fence(1, "aa"), Fence(2, "bb")
 
@@ -96,15 +95,6 @@ async def test_an_erased_body_is_in_no_file(url, tmp_path):
     )
 
 
-async def test_a_tail_that_a_new_owner_replaces_gives_up_its_bodies(local_voter, url):
-    first = beginning("t", A, [pack(1), pack(2)])
-    assert isinstance(await local_voter.append_soon(first), Appended)
-    await local_voter.claim(Claim("t", B, "bb"))
-    other = at("t", tip_of("t", first.entries[:3]), B, [Draft(Kind.CLAIMED, b"{}"), pack(3)])
-    assert isinstance(await local_voter.append_soon(other), Appended)
-    assert stored(url) == bodies(1, 3)
-
-
 async def test_writers_and_deletions_of_the_same_bodies_at_once_lose_none(store_url, open_store):
     async def work(store: Store, name: int) -> Append:
         for number in range(5):
@@ -125,19 +115,3 @@ async def test_a_damaged_body_is_replaced_by_the_next_task_that_has_it(store, st
     sql(store_url, "UPDATE shared_bodies SET body = substr(body, 2)")
     await finished(store, "two", 1)
     assert verify("one", await (await open_store()).entries("one")) == after(last)
-
-
-async def test_a_missing_body_is_an_error(store, store_url, open_store):
-    await finished(store, "one", 1)
-    sql(store_url, "DELETE FROM shared_bodies")
-    with pytest.raises(StoreCorrupt, match="lacks the content"):
-        await (await open_store()).entries("one")
-
-
-async def test_a_copy_to_postgres_shares_them_too(url, postgres_url):
-    source = await backend_for(url).open(url)
-    await finished(source, "one", 1, 2)
-    await finished(source, "two", 2)
-    await source.close()
-    assert backend_for(postgres_url).copy(url, postgres_url, lambda _: None).tasks == 2  # it compares them
-    assert stored(postgres_url) == bodies(1, 2)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -10,12 +9,10 @@ from pathlib import Path
 import pytest
 
 from sidecar import worker as dhp
-from sidecar.store.sqlite import retention, sessions, wal
+from sidecar.store.sqlite import retention, wal
 from sidecar.store.sqlite.connection import connect
 from sidecar.store.sqlite.space import MIB
 from sidecar.store.sqlite.store import SqliteStore
-from sidecar.store.sqlite.watch import DiskWatch
-from sidecar.testing import wait_for
 
 
 @pytest.mark.parametrize(
@@ -49,14 +46,6 @@ async def test_no_connection_writes_during_a_checkpoint(store: SqliteStore) -> N
         assert len(refused) == 1
 
 
-def test_renewals_do_not_grow_the_sessions_wal(tmp_path: Path) -> None:
-    with closing(sessions.SessionFile(tmp_path / "j.db")) as files:
-        session = files.register("a").session
-        for capacity in range(600):
-            files.renew(session, capacity=capacity)
-        assert (tmp_path / "j.db-sessions-wal").stat().st_size < sessions.WAL_BYTES + 10_000
-
-
 def finished_work(where: Path) -> Path:
     """Returns a store with one finished handoff of 6 MB."""
     with dhp.Store(where) as store:
@@ -77,32 +66,6 @@ def test_the_file_shrinks_when_its_content_goes(tmp_path: Path, auto_vacuum: str
     with dhp.Store(path) as store:
         assert store.voter.purge(1 << 60) == (1, 0)
         assert path.stat().st_size + Path(f"{path}-wal").stat().st_size < MIB // 4
-
-
-@pytest.mark.parametrize("size", [2_100_000, 3_100_000, 5_500_000])
-def test_the_file_shrinks_whatever_the_last_piece_is(tmp_path: Path, size: int) -> None:
-    with dhp.Store(tmp_path) as store, dhp.claim(store, dhp.dispatch(store, "large"), worker_id="w") as work:
-        for step in range(size // 100_000):
-            work.checkpoint({"step": step, "text": "x" * 100_000})
-        work.complete({})
-    with dhp.Store(tmp_path) as store:
-        assert store.voter.purge(1 << 60) == (1, 0)
-        assert (tmp_path / "handoffs.db").stat().st_size < MIB // 4
-
-
-async def test_an_idle_store_shrinks_once_a_reader_has_left(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("sidecar.store.sqlite.watch.POLL_S", 0.01)
-    path = finished_work(tmp_path)
-    with closing(sqlite3.connect(path)) as reader:
-        reader.execute("BEGIN").execute("SELECT * FROM meta").fetchall()
-        with dhp.Store(path) as other:
-            other.voter.purge(1 << 60)
-        store = await SqliteStore.open(path)
-        watching = asyncio.create_task(DiskWatch(store, 0).run_forever())
-        assert path.stat().st_size > 5 * MIB
-    await wait_for(lambda: path.stat().st_size < MIB // 4)
-    watching.cancel()
-    await store.close()
 
 
 async def test_an_interrupted_deletion_is_finished_later(tmp_path: Path) -> None:

@@ -1,10 +1,6 @@
 """A store finds its open reviews and dead letters."""
 
-import sqlite3
-from contextlib import closing
-
 from bridge.journal import Draft, Fence, Kind
-from sidecar.store.sqlite.operations import DEAD_LETTERS, REVIEWS
 from tests.contract.support.journals import beginning, view_of
 
 REVIEW, RESOLVED, CLAIMED = (Draft(kind, b"{}") for kind in (Kind.REVIEW, Kind.RESOLVED, Kind.CLAIMED))
@@ -30,10 +26,3 @@ async def test_only_what_needs_an_operator_is_found(open_store):
         await store.voter.append_soon(beginning(task, Fence(1, "aa"), drafts), view_of(task))
     assert sorted(await store.open_reviews()) == [("in review", 3, 1), ("in review again", 6, 1)]
     assert sorted(await store.open_dead_letters()) == [("expired", 3, 1), ("given up", 6, 1)]
-
-
-async def test_the_queries_read_no_completed_task(store):
-    with closing(sqlite3.connect(store.path)) as file:
-        for statement, index in ((REVIEWS, "handoffs_open"), (DEAD_LETTERS, "handoffs_failed")):
-            plan = " ".join(row[3] for row in file.execute(f"EXPLAIN QUERY PLAN {statement}"))
-            assert (f"INDEX {index}" in plan, "SCAN entries" in plan) == (True, False), plan

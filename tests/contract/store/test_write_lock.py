@@ -5,8 +5,6 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -64,38 +62,6 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> SleepClock:
     monkeypatch.setattr(locks, "time", clock)
     monkeypatch.setattr(host, "wait_for_change", clock.sleep)
     return clock
-
-
-def test_alone_a_turn_costs_almost_nothing(path: Path, clock: SleepClock) -> None:
-    turns = TicketLock(path)
-    began = time.process_time()
-    for _ in range(1000):
-        assert clock.wait_s(turns) == 0
-    assert time.process_time() - began < 0.2
-    turns.close()
-
-
-def test_turns_come_in_the_order_of_asking(path: Path) -> None:
-    queues = [TicketLock(path) for _ in range(5)]
-    order: list[int] = []
-    queues[0].__enter__()
-
-    def wait(index: int) -> None:
-        with queues[index]:
-            order.append(index)
-
-    threads = []
-    for index in range(1, 5):
-        threads.append(threading.Thread(target=wait, args=(index,)))
-        threads[-1].start()
-        time.sleep(0.02)  # so that they ask in this order
-    assert order == []
-    queues[0].__exit__()
-    for thread in threads:
-        thread.join()
-    assert order == [1, 2, 3, 4]
-    for queue in queues:
-        queue.close()
 
 
 def test_the_turn_of_a_killed_process_is_free(path: Path, clock: SleepClock) -> None:

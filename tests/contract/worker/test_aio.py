@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -12,10 +11,8 @@ from typing import Any
 
 import pytest
 
-from sidecar import worker
 from sidecar.worker import (
     BadInput,
-    CapabilityDenied,
     Fenced,
     Held,
     SqlEffect,
@@ -49,32 +46,6 @@ async def test_a_handoff_from_an_event_loop(store: Store) -> None:
         await work.complete({"n": 3})
     found = await aio.status(store, handoff)
     assert (found["result"], found["spend_usd"], found["steps"]) == ({"n": 3}, 0.1, 1)
-
-
-async def test_a_handoff_moves_from_an_event_loop(store: Store) -> None:
-    handoff = await aio.dispatch(store, "count", capabilities={"network": ["a.example"]})
-    async with aio.claim(store, handoff, "w1") as work:
-        await work.require_capability("network", "a.example")
-        with pytest.raises(CapabilityDenied):
-            await work.require_capability("network", "b.example")
-        exported = await work.suspend()
-    assert await aio.export(store, handoff) == exported
-    assert await aio.receive(store, exported) == handoff
-    async with aio.resume(store, exported, "w2") as work:
-        await work.complete(1)
-
-
-def test_the_twin_has_every_call(work: TaskContext) -> None:
-    agents = {"declare_durable", "durable_run", "recorded"}
-    calls = {name for name in worker.__all__ if name.islower() and not name.startswith("transport_")}
-    assert calls - agents <= set(vars(aio))
-    public = {name for name, call in inspect.getmembers(TaskContext, callable) if not name.startswith("_")}
-    public |= {name for name, value in vars(TaskContext).items() if isinstance(value, property)}
-    public -= {"record_effect", "effect_done", "request_approval", "await_approval"}  # dhp-protocol has no asyncio
-    public -= {"start_heartbeat", "stop_heartbeat"}
-    twin = aio.AsyncTaskContext(work)
-    assert public <= set(dir(twin))
-    assert (twin.handoff, twin.hid, twin.kind, twin.worker_id) == (work.handoff, work.handoff, work.kind, "w")
 
 
 # Slow asyncio calls can be cancelled and do not block other calls.

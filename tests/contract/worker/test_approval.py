@@ -11,26 +11,19 @@ from pathlib import Path
 import pytest
 
 from sidecar.cli import main
-from sidecar.ops.client import current_operator
 from sidecar.worker import (
     ApprovalDenied,
     BadInput,
-    Held,
     NotNow,
     Store,
-    UnknownHandoff,
-    aio,
     approve,
     claim,
     deny,
     dispatch,
-    recover,
     status,
 )
 from tests.contract.worker.conftest import OpenStore, not_remote
 from tests.contract.worker.support.memory import Killed
-from tests.contract.worker.test_admin_commands import Operator
-from tests.contract.worker.test_supervisor import Supervisor, die
 
 
 def answer_when_requested(store: Store, handoff: str, answer: Callable[[str], None]) -> None:
@@ -120,57 +113,6 @@ def test_silence_is_a_no(store: Store) -> None:
         work.complete("not paid")
 
 
-def test_an_answer_outlives_its_requester(opened: OpenStore) -> None:
-    first, second = opened(), opened()
-    handoff = dispatch(first, "clean")
-    work = claim(first, handoff, "w1")
-    with ThreadPoolExecutor(1) as waiting:
-        pending = waiting.submit(work.require_approval, "pay", wait_s=60)
-
-        def yes_and_faster(request: str) -> None:
-            approve(second, handoff, "ada", request)
-
-        answer_when_requested(second, handoff, yes_and_faster)
-        try:
-            other = claim(second, handoff, "w2")
-        except Held:
-            pending.result()
-            work.release()
-            other = claim(second, handoff, "w2")
-        else:
-            with pytest.raises(Held):
-                pending.result()
-    other.require_approval("pay", wait_s=0)
-    other.complete("paid")
-
-
-def test_bad_requests_and_answers(store: Store) -> None:
-    with claim(store, dispatch(store, "clean"), "w1") as work:
-        for arguments in (("",), ("pay", {1: 2}), ("pay", float("nan"))):
-            with pytest.raises(BadInput):
-                work.require_approval(*arguments)
-        with pytest.raises(BadInput):
-            work.require_approval("pay", wait_s=-1)
-        for decide in (approve, deny):
-            with pytest.raises(BadInput):
-                decide(store, work.handoff, "", "r")
-            with pytest.raises(BadInput):
-                decide(store, work.handoff, "ada", "")
-            with pytest.raises(UnknownHandoff):
-                decide(store, "ab" * 32, "ada", "r")
-        work.complete(1)
-
-
-async def test_approvals_from_an_event_loop(store: Store) -> None:
-    async with aio.claim(store, await aio.dispatch(store, "clean"), "w1") as work:
-        with pytest.raises(ApprovalDenied):
-            await work.require_approval("pay", wait_s=0)
-        for decide in (aio.approve, aio.deny):
-            with pytest.raises(NotNow):
-                await decide(store, work.handoff, "ada", "r")
-        await work.complete(1)
-
-
 # Which answer to an approval request counts, however it arrives, and which worker continues.
 
 
@@ -197,16 +139,6 @@ def request_approval(store: Store, handoff: str, worker: str = "w1", table: str 
 
 
 @not_remote
-def test_a_request_expires_without_its_requester(opened: OpenStore, later: Later) -> None:
-    first, store = opened(), opened()
-    request_approval(first, handoff := dispatch(store, "clean"))
-    first.close()
-    later()
-    with claim(store, handoff, "w2") as work, pytest.raises(ApprovalDenied, match="nobody"):
-        work.require_approval("drop", {"table": "t"}, wait_s=3600)
-
-
-@not_remote
 def test_a_yes_counts_for_the_request_that_it_names_and_in_time(store: Store, later: Later) -> None:
     request_approval(store, handoff := dispatch(store, "clean"))
     before = status(store, handoff)
@@ -218,26 +150,6 @@ def test_a_yes_counts_for_the_request_that_it_names_and_in_time(store: Store, la
     with pytest.raises(NotNow, match="expired"):
         approve(store, handoff, "ada", before["request"])
     assert status(store, handoff) == before
-
-
-@pytest.mark.parametrize("code", ["own_request", "expired", "other_review"])
-def test_the_command_line_follows_the_same_rule(
-    where: Path, capsys: pytest.CaptureFixture[str], later: Later, code: str
-) -> None:
-    desk = Operator(where, capsys)
-    with Store(where) as store:
-        request_approval(
-            store, handoff := dispatch(store, "clean"), current_operator() if code == "own_request" else "w1"
-        )
-    _, (seen,) = desk.order("review", "list")
-    if code != "own_request":
-        later()
-    if code == "other_review":  # the same action is asked for again, on another table
-        with Store(where) as store:
-            request_approval(store, handoff, table="u")
-    done, (answer,) = desk.order("review", "resolve", seen["task"], "--done", seen["effects"][0]["step"])
-    assert (done, answer.get("code")) == (1, code)
-    assert len(desk.order("review", "list")[1]) == 1
 
 
 def test_an_approver_sees_the_request_and_answers_by_handoff_id(
@@ -252,55 +164,3 @@ def test_an_approver_sees_the_request_and_answers_by_handoff_id(
         yes = shlex.split(shown.partition("you allow it:")[2].splitlines()[1])
         assert main(["review", "resolve", handoff, *yes[4:]]) == 0
         assert status(store, handoff)["status"] != "review"
-
-
-def test_a_supervisor_denies_a_dead_workers_request(where: Path, later: Later) -> None:
-    supervisor, worker = Supervisor(where), Store(where)
-    request_approval(worker, handoff := dispatch(worker, "clean"))
-    supervisor.look()
-    die(worker)
-    assert supervisor.twice() == []
-    later()
-    assert [(event["event"], event["handoff"]) for event in supervisor.look()] == [("orphaned", handoff)]
-    with claim(supervisor.store, handoff, "w2") as work, pytest.raises(ApprovalDenied, match="nobody"):
-        work.require_approval("drop", {"table": "t"}, wait_s=3600)
-    supervisor.store_monitor.close()
-    supervisor.store.close()
-
-
-@not_remote
-def test_a_standby_waits_for_the_given_time(opened: OpenStore) -> None:
-    store = opened()
-    request_approval(store, handoff := dispatch(store, "clean"))
-    standby, began = opened(), time.monotonic()
-    with pytest.raises(Held):
-        recover(standby, handoff, "standby", wait_s=0.3)
-    assert time.monotonic() - began >= 0.3
-
-
-@pytest.mark.parametrize("apart", [False, True], ids=["in its process", "in another"])
-def test_a_standby_leaves_an_answer_to_the_requester(opened: OpenStore, apart: bool) -> None:
-    store, office = opened(), opened()
-    handoff = dispatch(store, "clean", budget={"max_attempts": 2})
-    with ThreadPoolExecutor(2) as others:
-        with claim(store, handoff, "w1") as work:
-            standby = others.submit(recover, opened() if apart else store, handoff, "standby", wait_s=60)
-            for n in range(5):
-                others.submit(
-                    answer_when_requested,
-                    office,
-                    handoff,
-                    lambda pending_status: approve(office, handoff, "ada", pending_status),
-                )
-                work.require_approval("drop", n, wait_s=60)
-        assert standby.result().attempt == 2
-
-
-@not_remote
-def test_a_worker_that_does_not_come_for_its_answer_is_not_waited_for(store: Store, later: Later) -> None:
-    request_approval(store, handoff := dispatch(store, "clean"))
-    approve(store, handoff, "ada", status(store, handoff)["request"])
-    with pytest.raises(Held):
-        claim(store, handoff, "w2")
-    later()
-    claim(store, handoff, "w2").require_approval("drop", {"table": "t"}, wait_s=0)

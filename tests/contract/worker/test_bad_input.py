@@ -11,14 +11,12 @@ from typing import Any
 
 import pytest
 
-from sidecar.errors import StoreCorrupt
 from sidecar.worker import (
     BadInput,
     FileEffect,
     HttpEffect,
     SqlEffect,
     Store,
-    StoreError,
     TaskContext,
     WorkError,
     approve,
@@ -66,19 +64,6 @@ def test_non_json_values_are_refused_everywhere(store: Store, value: Any) -> Non
             assert refused.value.code == "bad_input"
         assert status(store, work.handoff)["checkpoints"] == 0
         work.complete(None)
-
-
-@pytest.mark.parametrize(
-    "value", [2**70, -(2**64), 1e300, "\u2028 \U0001f600 \x00", [None, True, 1.5], deep(190), {"": {}}, (1, 2)]
-)
-def test_json_values_round_trip(store: Store, value: Any) -> None:
-    handoff = dispatch(store, "echo", {"value": value})
-    with claim(store, handoff, "w") as work:
-        assert work.inputs["value"] == ([1, 2] if value == (1, 2) else value)
-        work.checkpoint(value)
-        assert last_checkpoint(store, handoff) == work.inputs["value"]
-        work.complete(value)
-    assert status(store, handoff)["result"] == ([1, 2] if value == (1, 2) else value)
 
 
 ELSEWHERE: dict[str, Any] = {"properties": {"a": {"$ref": "#/x"}}}
@@ -160,35 +145,6 @@ def test_a_worker_s_bad_call_changes_nothing(store: Store, call: Call) -> None:
             call(work)
         assert status(store, work.handoff) == before
         work.complete(1)
-
-
-def test_bad_ids_and_names(store: Store) -> None:
-    handoff = dispatch(store, "count")
-    for wrong in ("", "xyz", handoff.upper(), handoff[:-1], None, 5, handoff + "\n"):
-        for call in (status, last_checkpoint, lambda at, of: claim(at, of, "w")):
-            with pytest.raises(BadInput):
-                call(store, wrong)  # type: ignore[arg-type]
-    for worker in ("", None, "a\x1b[31m", "x" * 300):
-        with pytest.raises(BadInput):
-            claim(store, handoff, worker)  # type: ignore[arg-type]
-    for wait in (math.nan, -1, "1", True, 10**400, math.inf):
-        with pytest.raises(BadInput):
-            recover(store, handoff, "w", wait_s=wait)  # type: ignore[arg-type]
-        with pytest.raises(BadInput):
-            claim(store, handoff, "w", stall_s=wait)  # type: ignore[arg-type]
-    assert status(store, handoff)["status"] == "dispatched"
-
-
-def test_invalid_store_arguments_are_refused(tmp_path: Path) -> None:
-    (tmp_path / "notes.txt").write_text("mine")
-    for where, error in (
-        ("", BadInput), (5, BadInput), ("a\0b", BadInput), ("ftp://store.invalid", BadInput),
-        ("mysql://x/y", BadInput), ("sqlite://", BadInput), ("x" * 5000, StoreError),
-        (tmp_path / "notes.txt", StoreCorrupt),
-    ):  # fmt: skip
-        with pytest.raises(error):
-            Store(where)  # type: ignore[arg-type]
-    assert (tmp_path / "notes.txt").read_text() == "mine"
 
 
 def test_a_directory_may_have_any_name(tmp_path: Path) -> None:

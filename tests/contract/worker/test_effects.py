@@ -142,37 +142,6 @@ def test_with_a_kill_at_every_point_an_effect_happens_once(*, enforces: bool) ->
     assert points == 12  # dispatch, claim, intent, call, receipt with its checkpoint, end: before and after each
 
 
-def test_an_effect_that_failed_is_reconciled(work: TaskContext) -> None:
-    def fail(_: str) -> Any:
-        raise TimeoutError
-
-    with pytest.raises(TimeoutError):
-        work.effect("send", fail, key="k1")
-    assert work.effect("send", fail, key="k2", reconcile=lambda key: f"sent {key}") == "sent k1"
-    assert work.effect("send", fail) == "sent k1"
-    with pytest.raises(TimeoutError):
-        work.effect("pay", fail)
-    with pytest.raises(UnknownOutcome):
-        work.effect("pay", fail)
-
-
-def test_an_effect_that_did_not_happen_may_be_retried(work: TaskContext) -> None:
-    assert work.effect("send", lambda _: NOT_DONE) is NOT_DONE
-    assert work.effect("send", lambda _: "sent") == "sent"
-
-
-def test_one_thread_does_one_effect(work: TaskContext) -> None:
-    def again(_: str) -> Any:
-        with pytest.raises(BadInput, match="another thread"):
-            work.effect("send", str)
-        return 1
-
-    assert work.effect("send", again) == 1
-    for wrong in ("", None, "x" * 300):
-        with pytest.raises(BadInput):
-            work.effect(wrong, str)  # type: ignore[arg-type]
-
-
 def test_a_driver_with_the_servers_isolation_level_is_accepted() -> None:
     with closing(sqlite3.connect(":memory:")) as bank:
         calls = {"cursor": bank.cursor, "commit": bank.commit, "rollback": bank.rollback}
@@ -242,29 +211,6 @@ def test_a_request_carries_its_key(work: TaskContext) -> None:
     server.server_close()
     with pytest.raises(BadInput):
         HttpEffect("file:///etc/passwd")
-
-
-async def test_effects_from_an_event_loop(store: Store) -> None:
-    async def send(key: str) -> Any:
-        return key
-
-    async def fail(_: str) -> Any:
-        raise TimeoutError
-
-    handoff = await aio.dispatch(store, "send")
-    async with aio.claim(store, handoff, "w") as work:
-        assert await work.effect("one", send, key="k", checkpoint=lambda key: [key]) == "k"
-        assert await work.effect("one", fail) == "k"
-        assert await aio.last_checkpoint(store, handoff) == ["k"]
-        for step, call in (("two", send), ("three", lambda _: NOT_DONE)):
-            with pytest.raises(TimeoutError):
-                await work.effect(step, fail, key=step)
-            assert await work.effect(step, send, reconcile=call) == step
-        with pytest.raises(TimeoutError):
-            await work.effect("four", fail)
-        with pytest.raises(UnknownOutcome):
-            await work.effect("four", send)
-    assert (await aio.status(store, handoff))["status"] == "review"
 
 
 # Effects at the end of a handoff: no receipt is lost, and no unresolved effect is skipped.

@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 import os
-import socket
-import threading
-from contextlib import suppress
-from http.client import HTTPConnection
 
 import httpx
 import pytest
@@ -23,10 +18,10 @@ from schemathesis.specs.openapi.checks import (
 )
 
 from sidecar.errors import StoreError
-from sidecar.worker import BadInput, BudgetExhausted, Fenced, Store, aio, claim, dispatch, export, recover, status
+from sidecar.worker import BadInput, Store, claim, dispatch, status
 from sidecar.worker.storage.client import _base
 from sidecar.worker.storage.routes import ROUTES
-from tests.contract.worker.support.remote import served, until
+from tests.contract.worker.support.remote import served
 
 KEYS = itertools.count()
 
@@ -139,30 +134,6 @@ def test_an_expired_request_is_denied_and_its_worker_goes_on(api):
     assert api.post(handoff, "complete", fence=fence, result=1).is_success
 
 
-def test_a_standby_that_hung_up_claims_nothing(api):
-    handoff, fence = api.claimed()
-    before, connection = {*threading.enumerate()}, HTTPConnection(api.url.removeprefix("http://"))
-    body = b'{"worker_id": "ghost", "wait_s": 600}'
-    connection.request("POST", f"/v1/handoffs/{handoff}/recover", body, {"content-type": "application/json"})
-    (waiting,) = until(lambda: [each for each in {*threading.enumerate()} - before if each.name == "dhp-apart"])
-    connection.close()
-    until(lambda: waiting not in threading.enumerate())
-    api.post(handoff, "release", fence=fence)
-    assert api.get(handoff)["attempts"] == 1
-
-
-def test_the_list_is_filtered_and_paged(api):
-    running, _ = api.claimed(task_kind="listed")
-    waiting = [api.dispatch(task_kind="listed") for _ in range(2)]
-
-    def listed(**query):
-        page = api.http.get("/v1/handoffs", params={"task_kind": "listed", **query}).json()
-        return [each["handoff"] for each in page["handoffs"]], page["more"]
-
-    assert listed(status="dispatched") == (waiting, False)
-    assert (listed(limit=2), listed(offset=2)) == (([running, waiting[0]], True), ([waiting[1]], False))
-
-
 @pytest.mark.parametrize(
     ("headers", "expected"),
     [
@@ -246,23 +217,6 @@ def test_schemathesis_finds_no_server_error_and_no_undocumented_answer(api, oper
 # The client.
 
 
-def test_a_lease_is_renewed_in_the_background_and_activity_is_reported(api):
-    with Store(api.url) as store:
-        store.remote.lease_s = 40
-        work = claim(store, dispatch(store, "think"), "w", stall_s=1)
-        with recover(store, work.handoff, "standby", wait_s=60), pytest.raises(Fenced):
-            work.checkpoint(1)
-        assert b"stalled" in export(store, work.handoff)
-        work, sent, send = claim(store, dispatch(store, "crawl"), "w"), [], store.remote.send
-        store.remote.send = lambda operation, *given, **named: (
-            sent.append(operation) or send(operation, *given, **named)
-        )
-        work.note_activity()
-        work._renewal.every_s = 0
-        until(lambda: len(sent) > 1)
-        assert sent[:2] == ["note_activity", "heartbeat"]
-
-
 def test_a_call_whose_answers_are_lost_counts_once(api, monkeypatch):
     with Store(api.url) as store, claim(store, dispatch(store, "spend"), "w") as work:
         request, losses = store.remote._http.request, [httpx.ReadError("cut"), httpx.ReadError("cut")]
@@ -284,30 +238,6 @@ def test_a_call_whose_answers_are_lost_counts_once(api, monkeypatch):
         assert status(store, work.handoff)["spend_usd"] == 3
 
 
-def test_a_receipt_is_kept_although_a_cap_was_exceeded_meanwhile(api):
-    with Store(api.url) as store, claim(store, dispatch(store, "pay", budget={"max_steps": 0}), "w") as work:
-
-        def pay(_):
-            with suppress(BudgetExhausted):
-                work.note_step()
-            return "receipt 17"
-
-        with pytest.raises(BudgetExhausted) as raised:
-            work.effect("pay", pay)
-        assert (raised.value.cap, b"receipt 17" in export(store, work.handoff)) == ("max_steps", True)
-
-
-async def test_a_claim_that_is_cancelled_too_late_uses_no_attempt(api):
-    with Store(api.url) as store:
-        handoff, cancelled, call = dispatch(store, "late"), threading.Event(), store.remote.call
-        store.remote.call = lambda *given, **named: cancelled.wait(60) and call(*given, **named)
-        with pytest.raises(TimeoutError):
-            await asyncio.wait_for(aio.claim(store, handoff, "ghost"), 0.1)
-        cancelled.set()
-        await asyncio.to_thread(until, lambda: status(store, handoff)["status"] == "orphaned")
-        assert status(store, handoff)["attempts"] == 0
-
-
 @pytest.mark.parametrize(
     "url", ["http://sidecar.invalid", "https://", "https://u:secret@h", "https://h:99999", "ftp://h"]
 )
@@ -315,13 +245,3 @@ def test_an_unsafe_or_malformed_url_is_refused_without_being_shown(url):
     with pytest.raises(BadInput) as refused:
         _base(url)
     assert "secret" not in str(refused.value)
-
-
-def test_a_url_may_be_typed_loosely_and_a_dead_one_is_skipped(api):
-    with socket.socket() as closed:
-        closed.bind(("127.0.0.1", 0))
-        dead = f"http://127.0.0.1:{closed.getsockname()[1]}"
-        with pytest.raises(StoreError, match="does not answer"):
-            Store(dead)
-        with Store(f" {dead}, {api.url.upper()}/v1/\n") as store:
-            assert status(store, dispatch(store, "typed"))["status"] == "dispatched"

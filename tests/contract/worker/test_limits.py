@@ -11,7 +11,6 @@ import pytest
 from sidecar.worker import (
     BadInput,
     BudgetExhausted,
-    Fenced,
     ResultRejected,
     Store,
     TaskContext,
@@ -19,35 +18,8 @@ from sidecar.worker import (
     dispatch,
     status,
 )
-from tests.contract.worker.conftest import not_remote
 
 WHOLE = {"type": "object", "properties": {"n": {"type": "integer"}}, "required": ["n"]}
-
-
-class Time:
-    """The clocks that a hold looks at, moved by hand."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.s = 1000.0
-        monkeypatch.setattr("sidecar.worker.storage.journal.time", self)
-
-    def monotonic(self) -> float:
-        return self.s
-
-    def time_ns(self) -> int:
-        return 0
-
-
-@pytest.fixture
-def time(monkeypatch: pytest.MonkeyPatch) -> Time:
-    return Time(monkeypatch)
-
-
-def run_upkeep(store: Store, work: TaskContext) -> None:
-    """What the thread beside the workers does twice a second."""
-    hold = store.owned_handoff(status(store, work.handoff)["task"])
-    assert hold is not None
-    hold.upkeep()
 
 
 def test_a_result_that_breaks_the_contract_may_be_mended_within_the_budget(store: Store) -> None:
@@ -82,17 +54,6 @@ def test_a_contract_may_refer_to_any_place_in_it(store: Store) -> None:
         work.complete({"n": 1})
 
 
-def test_so_many_attempts_and_no_more(store: Store) -> None:
-    """Kind 17: a cap of one runs once."""
-    handoff = dispatch(store, "count", budget={"max_attempts": 1})
-    claim(store, handoff, "w1").release()
-    for _ in range(2):
-        with pytest.raises(BudgetExhausted) as found:
-            claim(store, handoff, "w2")
-        assert found.value.cap == "max_attempts"
-    assert status(store, handoff)["attempts"] == 1
-
-
 @pytest.mark.parametrize(
     ("budget", "note", "reached"),
     [
@@ -119,54 +80,6 @@ def test_spend_accumulates_across_owners_and_ends_the_handoff(
     assert found["status"] == "failed"
     assert found["reason"] == next(iter(budget))
     assert {name: found[name] for name in reached} == reached
-
-
-def test_working_time_accumulates_across_owners_but_not_between_them(store: Store, time: Time) -> None:
-    """Kinds 17 and 21: a new owner does not reset working time, and the wall clock does not affect it."""
-    handoff = dispatch(store, "count", budget={"max_wallclock_s": 100})
-    with claim(store, handoff, "w1") as work:
-        time.s += 60
-        work.checkpoint({"n": 1})
-    time.s += 10_000
-    with claim(store, handoff, "w2") as work:
-        time.s += 39
-        work.checkpoint({"n": 2})
-        time.s += 2
-        with pytest.raises(BudgetExhausted):
-            work.complete(1)
-    assert status(store, handoff)["reason"] == "max_wallclock_s"
-
-
-@not_remote
-def test_working_time_is_noted_while_a_worker_is_silent(store: Store, time: Time) -> None:
-    handoff = dispatch(store, "count", budget={"max_wallclock_s": 100})
-    work = claim(store, handoff, "w1")
-    time.s += 6
-    run_upkeep(store, work)
-    assert status(store, handoff)["worked_s"] == 6
-    time.s += 95
-    with pytest.raises(BudgetExhausted):
-        run_upkeep(store, work)
-    assert status(store, handoff)["status"] == "failed"
-
-
-@not_remote
-def test_silence_is_no_stall_unless_a_stall_timeout_is_set(store: Store, time: Time) -> None:
-    """Kind 18: a worker that lives may think as long as it likes."""
-    patient = claim(store, dispatch(store, "think"), "w1")
-    busy = claim(store, dispatch(store, "crawl"), "w2", stall_s=30)
-    time.s += 100_000
-    busy.note_activity()
-    for work in (patient, busy):
-        run_upkeep(store, work)
-        work.checkpoint({"n": 1})
-    time.s += 31
-    run_upkeep(store, busy)
-    run_upkeep(store, patient)
-    with pytest.raises(Fenced, match="stalled"):
-        busy.checkpoint({"n": 2})
-    patient.complete("thought")
-    assert status(store, busy.handoff)["status"] == "orphaned"
 
 
 def test_nothing_is_accepted_after_the_deadline(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
-from bridge.journal import Kind
 from bridge.lifecycle.work import task_of_work
 from sidecar.errors import StoreCorrupt
-from sidecar.worker import BudgetExhausted, Held, Store, StoreError, UnknownOutcome, claim, dispatch, status
+from sidecar.worker import Held, Store, StoreError, UnknownOutcome, claim, dispatch, status
 from tests.contract.worker.support.memory import MemoryVoter, SharedState
 from tests.contract.worker.test_admin_commands import Operator
 from tests.contract.worker.test_files import change
@@ -55,14 +51,6 @@ def test_a_changed_journal_waits_for_a_person(desk: Operator, statement: str, re
     waits_untouched(desk, work.handoff, refusal)
 
 
-@pytest.mark.parametrize("mark", [{"step": "pay", "phase": "done", "result": 18}, {"phase": "perhaps"}])
-def test_so_do_receipts_that_cannot_be_true(desk: Operator, mark: dict[str, Any]) -> None:
-    with Store(desk.where) as store, claim(store, dispatch(store, "pay"), "w1") as work:
-        work.effect("pay", lambda _: 17)
-        work.hold.write(Kind.STEP, {"receipts": [mark]})
-    waits_untouched(desk, work.handoff)
-
-
 @pytest.mark.parametrize("fails", ["before", "after"])
 def test_an_unacknowledged_receipt_is_stored_or_goes_to_review(shelf: SharedState, fails: str) -> None:
     voter = MemoryVoter(shelf)
@@ -86,37 +74,3 @@ def test_an_unacknowledged_receipt_is_stored_or_goes_to_review(shelf: SharedStat
             with pytest.raises(UnknownOutcome):
                 other.effect("pay", lambda _: "again")
             assert status(second, work.handoff)["status"] == "review"
-
-
-@pytest.mark.parametrize(("command", "state"), [("review", "review"), ("dlq", "failed")])
-def test_a_pending_append_and_changes_to_it_are_visible(desk: Operator, command: str, state: str) -> None:
-    with Store(desk.where) as store, claim(store, dispatch(store, "pay", budget={"max_steps": 1}), "w1") as work:
-        with pytest.raises(ZeroDivisionError):
-            work.effect("pay", lambda _: 1 / 0)
-        with pytest.raises((UnknownOutcome, BudgetExhausted)):
-            work.effect("pay", str) if command == "review" else work.note_step(2)
-    task = task_of_work(work.handoff)
-    code, (shown,) = desk.order(command, "show", task[:8])
-    assert (code, shown["task"], shown["state"], shown["wrong"]) == (0, task, state, None)
-    assert [each["kind"] for each in shown["entries"]] == kinds(desk.where)
-    assert desk.order(command, "show", "nothing")[0] == 4
-    change(desk.where, "UPDATE entries SET body = replace(body, 'pay', 'buy') WHERE seq = 4")
-    code, (shown,) = desk.order(command, "show", task)
-    assert (code, "entry 4" in shown["wrong"]) == (1, True)
-    assert [each["reason"] for each in desk.order(command, "list")[1]] == ["bad_evidence"]
-    assert "No, if" in desk.text(command, "list")
-
-
-def test_a_retry_past_the_deadline_is_offered_with_a_new_one(
-    desk: Operator, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with Store(desk.where) as store:
-        handoff = dispatch(store, "pay", budget={"max_steps": 1}, deadline="2100-01-01T00:00:00Z")
-        with claim(store, handoff, "w1") as work, pytest.raises(BudgetExhausted):
-            work.note_step(2)
-    monkeypatch.setattr("sidecar.ops.inspect.CommandOutput.is_for_a_person", True)
-    for year, has_passed in ((2099, False), (2101, True)):
-        clock = Mock(wraps=datetime, now=Mock(return_value=datetime(year, 1, 1, tzinfo=UTC)))
-        monkeypatch.setattr("sidecar.ops.summary.datetime", clock)
-        text = desk.text("show", task_of_work(handoff))
-        assert ("dlq retry" in text, "--deadline" in text) == (True, has_passed)

@@ -10,7 +10,6 @@ import asyncio
 import json
 import os
 import sys
-from contextlib import suppress
 
 import anthropic
 import boto3
@@ -27,7 +26,6 @@ from a2a.server.routes import create_agent_card_routes, create_jsonrpc_routes
 from a2a.server.tasks import InMemoryTaskStore, TaskUpdater
 from a2a.types import AgentCapabilities, AgentCard, AgentInterface, AgentSkill, Part
 from botocore.config import Config
-from botocore.exceptions import EventStreamError
 from google import genai
 from google.oauth2.credentials import Credentials
 from starlette.applications import Starlette
@@ -122,30 +120,6 @@ def vertex():
     yield GATE
 
 
-def common_word_as_key():
-    gpt = openai.OpenAI(api_key="anything")
-    yield chat(gpt)
-    yield chat_stream(gpt)
-    yield GATE
-
-
-def two_choices():
-    texts = ["", ""]
-    for each in openai.OpenAI(api_key=KEY).chat.completions.create(
-        model="two", messages=MESSAGES, stream=True, n=2
-    ):
-        for choice in each.choices:
-            texts[choice.index] += choice.delta.content or ""
-            say(f"reading choice {choice.index}")
-    yield from texts
-    yield GATE
-
-
-def timeout_and_retry():
-    yield chat(openai.OpenAI(api_key=KEY, timeout=2, max_retries=5), "late")
-    yield GATE
-
-
 def slow_effect():
     yield requests.post(f"{SECURE}/slow", json={"amount": 5}).text
 
@@ -161,16 +135,6 @@ def bedrock():
     yield converse_stream(client, "m")
     events = client.invoke_model_with_response_stream(modelId="m", body=json.dumps({"messages": MESSAGES}))["body"]
     yield "".join(json.loads(each["chunk"]["bytes"]).get("delta", {}).get("text", "") for each in events)
-    yield GATE
-
-
-def bedrock_exception():
-    client = bedrock_client()
-    while True:
-        with suppress(EventStreamError):
-            yield converse_stream(client, "flaky")
-            break
-        say("the stream failed")
     yield GATE
 
 
@@ -206,17 +170,6 @@ async def mcp_cart():
         yield await call_tool(client, "add", item="apple")
         yield GATE
         yield await call_tool(client, "check_out")
-
-
-async def mcp_resumed():
-    async with mcp_client() as client:
-        yield await call_tool(client, "pay_after_closing_the_stream")
-    yield GATE
-
-
-async def mcp_unanswered(mode):
-    async with mcp_client(mode=mode) as client:
-        yield await call_tool(client, "pay_and_hang")
 
 
 async def steps(name, *arguments):

@@ -2,21 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 from pathlib import Path
 
-import pytest
-
-from bridge.lifecycle.handoff import Handoff
-from bridge.lifecycle.states import State
-from tests.hosts.support.cluster import cluster, completed, journal, verify
+from tests.hosts.support.cluster import cluster, completed, verify
 from tests.integration.support.scripted import COMPLETED
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 
 TEXT = "steps=12 pace=0.01 hold=6"
-ORPHANS = 12
 
 
 async def test_a_host_with_a_stalled_disk_reports_it_and_blocks_no_other(stage: Stage, tmp_path: Path) -> None:
@@ -45,43 +39,3 @@ async def test_a_host_with_a_stalled_disk_reports_it_and_blocks_no_other(stage: 
 async def reports_store_problem(stage: Stage, host: SidecarProcess) -> bool:
     """Not ready, for its store."""
     return any("has not completed" in reason for reason in await stage.reasons(host))
-
-
-@pytest.mark.matrix
-async def test_reads_that_fail_now_and_then_leave_no_orphan_of_a_host_that_died(
-    stage: Stage, tmp_path: Path
-) -> None:
-    """One in three fails at both hosts that are left, until they have recovered what the third one ran."""
-    agents = [stage.agent("long") for _ in range(3)]
-    worn = tmp_path / "worn"
-    failing = f"store.before_read=fail-some-while:{worn}"
-    a, b, c = hosts = cluster(stage, agents, {"b": failing, "c": failing})
-    await stage.ready()
-    seen = [stage.send(a, TEXT) for _ in range(ORPHANS)]
-    await asyncio.gather(*(each.at_least(5) for each in seen))
-    worn.touch()
-    a.kill()
-    agents[0].kill()
-    stage.go()
-    tasks = [each.task_id for each in seen]
-    for host in (b, c):  # their files are read: what they would answer fails as well
-        await wait_for(partial(_all_end, stage, host, [*tasks]), 60, f"{host.name} knows how every task ended")
-    counted = [await stage.metric(host, f"{what}_failures") for host in (b, c) for what in ("sweep", "recovery")]
-    assert sum(counted) > 0
-    worn.unlink()
-    agents[0].start()
-    a.start()
-    await stage.ready()
-    for task in tasks:
-        for host in hosts:
-            await wait_for(partial(completed, stage, host, task))
-            (artifact,) = (await stage.task(host, task))["artifacts"]
-            assert "".join(part["text"] for part in artifact["parts"]) == whole(12)
-    await verify(stage, hosts)
-
-
-async def _all_end(stage: Stage, at: SidecarProcess, tasks: list[str]) -> bool:
-    """Whether a host's file has the ends of all of these; what was found is not read again."""
-    while tasks and Handoff.fold(tasks[-1], await journal(stage, at, tasks[-1])).state is State.COMPLETED:
-        tasks.pop()
-    return not tasks

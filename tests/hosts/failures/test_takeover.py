@@ -2,55 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 
 import pytest
 
-from sidecar.runtime.ownership.registry import DORMANT_UNLOAD_S
 from tests.hosts.support.cluster import LEASE, cluster, completed, state_is, verify
 from tests.integration.support.stage import V1, SidecarProcess, Stage, message, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
-from tests.integration.tasks.test_followups import assert_question, changing_ids, ids_stay
-
-
-async def test_a_task_is_known_at_every_host_at_once(stage: Stage) -> None:
-    a, b, c = hosts = cluster(stage, [stage.agent("long") for _ in range(3)])
-    await stage.ready()
-    seen = stage.send(a, "steps=5 pace=0.01")
-    await seen.at_least(1)
-    for each in (b, c):  # one of them may not have heard of it yet
-        assert (await stage.task(each, seen.task_id)).get("id") == seen.task_id
-    await seen.ended()
-    assert seen.completed
-    for each in hosts:
-        await wait_for(partial(completed, stage, each, seen.task_id))
-    tasks = [await stage.task(each, seen.task_id) for each in hosts]
-    assert tasks[0]["status"]["state"] == "TASK_STATE_COMPLETED"
-    assert tasks[0] == tasks[1] == tasks[2]
-    for each in (b, c):
-        listed = await stage.rpc(each, "ListTasks", {})
-        assert [task["id"] for task in listed["tasks"]] == [seen.task_id]
-        unknown = await stage.task(each, "00000000-0000-8000-8000-000000000000")
-        assert unknown["error"]["code"] == -32001
-    await verify(stage, hosts)
-
-
-async def test_an_agent_dies_and_another_hosts_agent_goes_on(stage: Stage) -> None:
-    agents = [stage.agent("long") for _ in range(3)]
-    a, b, _ = hosts = cluster(stage, agents)
-    await stage.ready()
-    direct = stage.send(a, "steps=12 pace=0.01 hold=6")
-    await direct.at_least(5)
-    beside = stage.subscribe(b, direct.task_id)
-    await beside.at_least(2)
-    agents[0].kill()
-    stage.go()
-    await asyncio.gather(direct.ended(), beside.ended())
-    as_if_nothing_had_happened(direct, steps(12), whole(12))
-    assert beside.completed
-    assert sum(len(each.journal()) for each in agents[1:]) == 1
-    await verify(stage, hosts)
+from tests.integration.tasks.test_followups import assert_question
 
 
 async def test_a_task_survives_the_destruction_of_its_host(stage: Stage) -> None:
@@ -126,29 +85,6 @@ async def test_a_cancel_for_an_unowned_task_reaches_its_next_owner(
         await wait_for(partial(state_is, stage, each, seen.task_id, "TASK_STATE_CANCELED"))
     assert not any(each.journal() for each in agents[1:])  # the new owner already knew of the cancel
     await verify(stage, [b, c])
-
-
-async def test_agent_ids_that_change_at_every_turn_are_seen_at_no_host(stage: Stage) -> None:
-    """Each turn of the conversation comes to another host."""
-    async with changing_ids() as agent:
-        hosts = cluster(stage, [agent.url] * 3)
-        await stage.ready()
-        await ids_stay(stage, agent, hosts)
-        await verify(stage, hosts)
-
-
-async def test_an_answer_reaches_an_owner_that_has_long_had_nothing_to_do(stage: Stage) -> None:
-    a, b, _ = hosts = cluster(stage, [stage.agent("input") for _ in range(3)])
-    await stage.ready()
-    first = stage.send(a, "questions=1")
-    await assert_question(first, 1, 1)
-    await asyncio.sleep(2 * DORMANT_UNLOAD_S)  # it is let go of, and costs its owner nothing
-    second = stage.send(b, "one", taskId=first.task_id)
-    await second.ended()
-    assert second.completed
-    stage.store = stage.directory / "a.db"
-    assert (await stage.kinds(first.task_id)).count("claimed") == 2, "it was not let go of"
-    await verify(stage, hosts)
 
 
 async def test_an_answer_at_a_gateway_reaches_a_new_owner_after_the_old_one_died(

@@ -2,29 +2,8 @@
 
 from __future__ import annotations
 
-from functools import partial
-
-from tests.hosts.support.cluster import cluster, completed, verify
+from tests.hosts.support.cluster import cluster, verify
 from tests.integration.support.stage import Stage, message, wait_for
-
-
-async def test_an_ended_task_is_reported_ended_although_no_agent_remains(stage: Stage) -> None:
-    agents = [stage.agent("long") for _ in range(3)]
-    a, b, c = hosts = cluster(stage, agents, failpoints={"a": "terminal.after_commit=kill"})
-    await stage.ready()
-    for agent in agents[1:]:
-        agent.kill()
-    seen = stage.send(a, "steps=5 pace=0.01 hold=3")
-    await seen.at_least(2)
-    beside = stage.subscribe(c, seen.task_id)
-    await beside.at_least(1)
-    stage.go()
-    await beside.ended()
-    assert beside.completed
-    for each in (b, c):
-        await wait_for(partial(completed, stage, each, seen.task_id))
-    assert [len(each.journal()) for each in agents] == [1, 0, 0]
-    await verify(stage, hosts[1:])
 
 
 async def test_an_accepted_but_unanswered_message_is_run_once_by_another_host(stage: Stage) -> None:

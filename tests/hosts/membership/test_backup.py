@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import shutil
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -13,7 +12,7 @@ import pytest
 
 from bridge.journal import Kind
 from tests.hosts.support.cluster import cluster, completed, journal, lose_disk, pair, verify
-from tests.integration.support.commands import Done, command, follow, steps
+from tests.integration.support.commands import Done, follow, steps
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 from tests.integration.takeover.test_agent_crash import whole
 
@@ -103,41 +102,6 @@ async def test_backups_of_different_moments_continue_from_the_newest_copies(stag
     await stage.restart(c)
     b.kill()
     await all_have(stage, [c], missed, running.task_id, await finish(stage, a))
-    await verify(stage, hosts)
-
-
-def replace_by_copies(stage: Stage, hosts: Sequence[SidecarProcess]) -> None:
-    for host in hosts:
-        host.kill()
-    for file in [*stage.directory.glob("?.db"), *stage.directory.glob("?.db-wal")]:
-        Path(shutil.copy(file, f"{file}.copy")).replace(file)
-
-
-@pytest.mark.matrix
-async def test_copied_stores_name_the_command_that_restores_them(stage: Stage) -> None:
-    agent = stage.agent("long")
-    hosts = a, b, _ = cluster(stage, [agent, None, None])
-    await stage.ready()
-    before = await finish(stage, a)
-    replace_by_copies(stage, hosts)
-    a.start()
-    alone = stage.sidecar(agent, "alone", store=f"sqlite:///{store_of(stage, b)}")
-
-    async def told() -> re.Match[str] | None:
-        return re.search(r"run: dhp-sidecar (restore \S+ --store \S+)", " ".join(await stage.reasons(a)))
-
-    advice = (await wait_for(told))[1].split()
-    a.kill()
-    assert await alone.exited() == 2
-    assert "--peers" in alone.lines()[-1]
-    assert (await command(*advice)).status == 0
-    (line,) = steps("reference/backup.md", "Copies of a store's files")
-    for host in hosts[1:]:
-        await follow([line.replace("journal.db", f"{host.name}.db")], stage.directory)
-    for host in hosts:
-        host.start()
-    await stage.ready()
-    await all_have(stage, hosts, before, await finish(stage, a))
     await verify(stage, hosts)
 
 

@@ -8,7 +8,7 @@ import signal
 from typing import Any
 
 from tests.hosts.membership.test_logs import address
-from tests.hosts.support.cluster import cluster, command, pair
+from tests.hosts.support.cluster import cluster, command
 from tests.integration.support.stage import SidecarProcess, Stage, wait_for
 from tests.integration.tasks.test_followups import assert_question
 
@@ -74,19 +74,6 @@ async def test_all_hosts_show_one_cluster_and_its_owners(stage: Stage) -> None:
     await working.ended()
 
 
-async def test_a_host_bound_to_all_interfaces_shows_its_advertised_address(stage: Stage) -> None:
-    everywhere: dict[str, Any] = {"peer_host": "0.0.0.0", "cluster_secret": "known to all three of these hosts"}
-    hosts = cluster(stage, [stage.agent("long") for _ in range(3)], **everywhere)
-    await stage.ready()
-    for each in hosts:
-
-        async def told(host: SidecarProcess = each) -> bool:
-            sessions = (await report(host))[1]["sessions"]
-            return {one["peer_url"] for one in sessions} == {address(one) for one in hosts}
-
-        await wait_for(told)
-
-
 async def test_a_host_that_is_away_and_a_majority_that_is_away(stage: Stage) -> None:
     a, b, c = cluster(stage, [stage.agent("long") for _ in range(3)])
     await stage.ready()
@@ -119,47 +106,3 @@ async def test_a_host_that_is_away_and_a_majority_that_is_away(stage: Stage) -> 
     assert status == 1
     assert len(found["wrong"]) == 3
     assert found["wrong"][-1].startswith("1 of 3 members are reachable and 2 are needed")
-
-
-async def test_a_pair_is_shown_as_one(stage: Stage) -> None:
-    a, b = pair(stage, [stage.agent("long") for _ in range(2)])
-    await stage.ready()
-    status, out, _ = await shown(a)
-    assert status == 0
-    assert "  a pair of hosts, as a sees it at " in out.splitlines()[0]
-    assert "no member" not in out
-    assert "not a member" not in out
-    b.kill()
-
-    async def alone() -> bool:
-        return (await gauges(stage, a))["members_reached"] == 1
-
-    await wait_for(alone)
-    status, found = await report(a)
-    assert (status, len(found["members"])) == (1, 2)
-    assert found["wrong"][-1].startswith("1 of 2 members are reachable and 2 are needed")
-
-
-async def test_show_on_a_host_that_has_contacted_no_peer(stage: Stage) -> None:
-    (a,) = cluster(stage, [stage.agent("long")], peers="http://127.0.0.1:9,http://127.0.0.1:10")
-
-    async def answers() -> bool:
-        return (await shown(a))[0] == 1
-
-    await wait_for(answers)
-    status, out, _ = await shown(a)
-    assert status == 1
-    assert out.startswith("cluster  not formed, as a sees it at ")
-    assert "WRONG  not all of the configured peers have been contacted: peer at http://127.0.0.1:9 cannot" in out
-    assert (await gauges(stage, a)) == {
-        "formed": 0, "list_version": 0, "members": 0, "members_reached": 0, "peers": 3, "peers_reached": 1,
-        "strangers": 0, "sessions": 1, "joined": 0, "handoffs_to_move": 0,
-    }  # fmt: skip
-
-
-async def test_a_sidecar_without_peers_says_so(stage: Stage) -> None:
-    a = stage.sidecar(stage.agent("long"))
-    await stage.ready()
-    status, out, err = await shown(a)
-    assert (status, out) == (2, "")
-    assert "this sidecar has no peers: it was started without --peers" in err

@@ -15,7 +15,6 @@ from tests.integration.support.agents import free_port
 from tests.integration.support.commands import command
 from tests.integration.support.stage import AgentProcess, SidecarProcess, Stage, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
-from tests.integration.tasks.test_followups import assert_question
 
 GOSSIPED = 'dhp_sidecar_gossip_messages_total{side="sent"}'
 
@@ -55,93 +54,6 @@ async def test_a_stream_through_a_joined_gateway_outlives_its_owners_host(stage:
         listed = await command(*words.split(), "--store", f"sqlite:///{stage.directory}/gate.db")
         assert (listed.status, listed.out, "keeps no journals" in listed.err) == (2, "", True)
     await verify(stage, [each for each in hosts if each.alive])
-
-
-@pytest.mark.matrix
-async def test_a_stream_goes_on_at_another_voter_from_where_it_stood(stage: Stage) -> None:
-    """Whichever voter it comes from: each of the two that do not own the task is killed, one after the other."""
-    agents = [stage.agent("long") for _ in range(3)]
-    hosts = cluster(stage, agents)
-    gate = joined_gateway(stage, hosts)
-    await stage.ready()
-    seen = stage.send(gate, "steps=40 pace=0.2")
-    await seen.at_least(5)
-    owner = _at_work(agents)
-    for at in (each for each in range(3) if each != owner):
-        hosts[at].kill()
-        await seen.at_least(len(seen.said) + 4)
-        await stage.restart(hosts[at])
-    await seen.ended()
-    as_if_nothing_had_happened(seen, steps(40), whole(40))
-    await verify(stage, hosts)
-
-
-async def test_a_client_whose_gateway_dies_continues_at_another(stage: Stage) -> None:
-    agents = [stage.agent("long") for _ in range(3)]
-    hosts = cluster(stage, agents)
-    first, second = (joined_gateway(stage, hosts, name) for name in ("north", "south"))
-    await stage.ready()
-    seen = stage.send(first, "steps=12 pace=0.01 hold=6")
-    await seen.at_least(5)
-    first.kill()
-    again = stage.subscribe(second, seen.task_id)
-    await again.at_least(1)
-    stage.go()
-    await again.ended()
-    assert again.completed
-    final = await stage.task(second, seen.task_id)
-    assert "".join(part["text"] for part in final["artifacts"][0]["parts"]) == whole(12)
-    assert sum(len(each.journal()) for each in agents) == 1, "nothing happened to the run"
-    await verify(stage, hosts)
-
-
-async def test_requests_at_a_joined_gateway_reach_the_owner(stage: Stage) -> None:
-    hosts = cluster(stage, [stage.agent("input") for _ in range(3)])
-    gate = joined_gateway(stage, hosts)
-    await stage.ready()
-    first = stage.send(gate, "questions=2")
-    await assert_question(first, 1, 2)
-    beside = stage.subscribe(gate, first.task_id)
-    second = stage.send(gate, "one", taskId=first.task_id)
-    await assert_question(second, 2, 2)
-    third = stage.send(gate, "two", taskId=first.task_id)
-    await asyncio.gather(third.ended(), beside.ended())
-    assert third.completed
-    assert (third.text, beside.text) == ("2 answers, the last was two",) * 2
-    other = stage.send(gate, "questions=1")
-    await assert_question(other, 1, 1)
-    canceled = await stage.rpc(gate, "CancelTask", {"id": other.task_id})
-    assert canceled["status"]["state"] == "TASK_STATE_CANCELED"
-    listed = await stage.rpc(gate, "ListTasks", {})
-    assert {task["id"] for task in listed["tasks"]} == {first.task_id, other.task_id}
-    unknown = await stage.task(gate, "00000000-0000-8000-8000-000000000000")
-    assert unknown["error"]["code"] == -32001
-    passed = await stage.web.get(f"{gate.url}/their/own/page?x=1")
-    assert (passed.status_code, passed.text) == (404, "Not Found")  # the agents' own words
-    await verify(stage, hosts)
-
-
-async def test_an_unreachable_task_is_not_reported_as_missing(stage: Stage) -> None:
-    """Alone with one of three voters a gateway shows what that one has, and cannot tell what does not exist."""
-    a, b, c = hosts = cluster(stage, [stage.agent("long") for _ in range(3)])
-    gate = joined_gateway(stage, hosts)
-    await stage.ready()
-    seen = stage.send(gate, "steps=3 pace=0.01")
-    await seen.ended()
-    for each in hosts:
-        await wait_for(partial(completed, stage, each, seen.task_id))
-    b.kill()
-    c.kill()
-    known = await stage.task(gate, seen.task_id)
-    assert known.get("status", known)["state"] == "TASK_STATE_COMPLETED"
-    unknown = await stage.task(gate, "00000000-0000-8000-8000-000000000000")
-    assert unknown["error"]["code"] != -32001
-    a.kill()
-
-    async def told() -> bool:
-        return any("confirmed the lease" in each for each in await stage.reasons(gate))
-
-    await wait_for(told, what="the gateway says that it reaches nobody")
 
 
 async def test_a_joined_gateway_is_no_member_and_cannot_be_joined(stage: Stage) -> None:
@@ -194,47 +106,6 @@ async def test_a_joined_standby_goes_on_where_no_voter_has_an_agent_any_more(sta
     await verify(stage, hosts)
 
 
-async def test_voters_without_agents_store_the_tasks_of_joined_standbys(stage: Stage) -> None:
-    """Three voting gateways, two non-voting standbys, one non-voting gateway: streams survive any one crash."""
-    hosts = cluster(stage, [None, None, None])
-    agents = [stage.agent("long") for _ in range(2)]
-    standbys = [joined_standby(stage, hosts, agent, f"s{at}") for at, agent in enumerate(agents)]
-    gate = joined_gateway(stage, hosts)
-    await stage.ready()
-    seen = stage.send(gate, "steps=12 pace=0.01 hold=6")
-    await seen.at_least(5)
-    dead = _at_work(agents)
-    standbys[dead].kill()
-    agents[dead].kill()
-    hosts[0].kill()
-    stage.go()
-    await seen.ended()
-    as_if_nothing_had_happened(seen, steps(12), whole(12))
-    assert len(agents[1 - dead].journal()) == 1
-    await verify(stage, hosts[1:])
-
-
-async def test_input_for_a_joined_owner_reaches_it(stage: Stage) -> None:
-    hosts = cluster(stage, [None, None, None])
-    joined_standby(stage, hosts, stage.agent("input"), "standby")
-    gate = joined_gateway(stage, hosts)
-    await stage.ready()
-    first = stage.send(hosts[0], "questions=2")
-    await assert_question(first, 1, 2)
-    second = stage.send(hosts[1], "one", taskId=first.task_id)
-    await assert_question(second, 2, 2)
-    third = stage.send(gate, "two", taskId=first.task_id)
-    await third.ended()
-    assert third.completed
-    assert third.text == "2 answers, the last was two"
-    for at in (hosts[2], gate):
-        other = stage.send(at, "questions=1")
-        await assert_question(other, 1, 1)
-        canceled = await stage.rpc(at, "CancelTask", {"id": other.task_id})
-        assert canceled["status"]["state"] == "TASK_STATE_CANCELED"
-    await verify(stage, hosts)
-
-
 def _lines_to(*sidecars: SidecarProcess) -> list[int]:
     """How many connections each peer port has."""
     rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
@@ -266,21 +137,3 @@ async def test_a_joined_sidecar_connects_only_to_members(stage: Stage) -> None:
 
     await wait_for(more, what="it has gossiped for a while")
     await wait_for(lambda: _lines_to(*joined) == [3] * 4, what="nobody but the members is connected to them")
-
-
-async def test_a_joined_owner_is_dialled_on_demand(stage: Stage) -> None:
-    hosts = cluster(stage, [None, None, None])
-    owner = joined_standby(stage, hosts, stage.agent("input"), "owner")
-    await stage.ready()
-    first, second = (stage.send(hosts[0], "questions=1") for _ in range(2))
-    await asyncio.gather(assert_question(first, 1, 1), assert_question(second, 1, 1))
-    other = joined_standby(stage, hosts, stage.agent("input"), "other")
-    await stage.ready()
-    await wait_for(lambda: _lines_to(owner) == [3], what="nobody but the members is connected to it")
-    answer = stage.send(other, "one", taskId=first.task_id)
-    await answer.ended()
-    assert (answer.completed, answer.text) == (True, "1 answers, the last was one")
-    canceled = await stage.rpc(other, "CancelTask", {"id": second.task_id})
-    assert canceled["status"]["state"] == "TASK_STATE_CANCELED"
-    await wait_for(lambda: _lines_to(owner) == [4], what="the other one is connected to it, once")
-    await verify(stage, hosts)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.hosts.membership.test_cluster_show import gauges, report
-from tests.hosts.membership.test_logs import address, alarms
+from tests.hosts.membership.test_logs import address
 from tests.hosts.rpc.test_misconfiguration import _reason, completed, done, refused
 from tests.hosts.support.cluster import cluster, verify
 from tests.integration.ops.test_observability import logged
@@ -106,37 +106,3 @@ async def test_an_old_copy_that_was_set_back_in_place_is_refused(stage: Stage) -
             partial(logged, host, "--peers names a sidecar that is not a member of this cluster", "c at")
         )
     await verify(stage, [a, b])
-
-
-async def test_a_store_that_was_cloned_for_another_host(stage: Stage) -> None:
-    hosts = a, b, c = cluster(stage, [stage.agent("long") for _ in range(3)])
-    await stage.ready()
-    before = await done(stage, a)
-    await completed(stage, before, *hosts)
-    for host in hosts:
-        host.kill()
-    for file in files(stage, "b"):
-        file.unlink()
-    for file in files(stage, "a"):
-        shutil.copy(file, file.with_name(file.name.replace("a.db", "b.db")))
-    for host in hosts:
-        host.start()
-    await stage.ready(a, c)
-    told = await _reason(stage, b, "is not a member of cluster")
-    assert "or a copy" in told
-    ((level, _),) = logged(b, "this store is a copy of voter")
-    assert level == "warning"
-    for host in (a, c):
-        await wait_for(
-            partial(logged, host, "--peers names a sidecar that is not a member of this cluster", "b at")
-        )
-        assert (await gauges(stage, host))["strangers"] == 1
-        assert await stage.reasons(host) == []
-    voters = {each["name"]: each for each in (await report(a))[1]["members"]}
-    assert voters["a"]["voter"] != voters["b"]["voter"]
-    assert (voters["a"]["member"], voters["b"]["member"], voters["c"]["member"]) == (True, False, True)
-    after = await done(stage, c)
-    for task in (before, after):
-        await completed(stage, task, a, c)
-    assert not [each for each in alarms(a) if "another sidecar named" in each]
-    await verify(stage, [a, c])

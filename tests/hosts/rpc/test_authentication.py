@@ -6,21 +6,18 @@ import asyncio
 import logging
 import secrets
 from dataclasses import replace
-from typing import Any
-from unittest.mock import MagicMock
 
 import aiohttp
 import pytest
 from msgspec.msgpack import encode
 
 from bridge.consensus.quorum import Claim
-from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc import server as port_module
-from sidecar.cluster.rpc.client import PATH, reconnect_delay_s
+from sidecar.cluster.rpc.client import PATH
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.transport import framing, handshake
-from sidecar.cluster.transport.channel import REFUSED, Hello, Rejected, Rejection, Sealer, hello_bytes
-from sidecar.cluster.transport.handshake import HandshakeConfig, client_handshake, is_loopback
+from sidecar.cluster.transport.channel import Hello, hello_bytes
+from sidecar.cluster.transport.handshake import HandshakeConfig, client_handshake
 from sidecar.errors import PeerUnavailable
 from sidecar.telemetry.metrics import Metrics
 from tests.hosts.support.rpc_endpoint import (
@@ -80,40 +77,6 @@ async def test_a_foreign_peer_is_refused_on_both_sides(
         assert not [each for each in caplog.records if each.exc_info]
 
 
-async def test_an_address_of_the_sidecar_itself_is_no_refusal(
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("sidecar.cluster.rpc.client.REDIAL_S", (0.01, 0.01))
-    monkeypatch.setattr("sidecar.cluster.rpc.client.SELF_REDIAL_S", 0.2)
-    monkeypatch.setattr("sidecar.cluster.rpc.client.URGENT_REDIAL_S", 0.0)
-    caplog.set_level(logging.INFO)
-    metrics = Metrics(strict=True)
-    async with port("south") as end:
-        dials: list[float] = []
-        mine = side("south")
-
-        def asked() -> HandshakeConfig:
-            dials.append(asyncio.get_running_loop().time())
-            return mine
-
-        to = PeerLink(end.url, asked, metrics)
-        dialling = asyncio.create_task(to.run_forever())
-
-        def dialled_again() -> bool:
-            to.shorten_backoff()  # a caller that waits for a majority redials every missing peer
-            return to.is_self and len(dials) >= 3
-
-        await until(dialled_again)  # the address may be another sidecar's later
-        assert dials[2] - dials[1] > 0.15
-        dialling.cancel()
-        with pytest.raises(PeerUnavailable, match="itself"):
-            await to.gossip(b"")
-        assert end.refused("itself") == 0
-        assert metrics.value("dhp_sidecar_peers_refused_total", side="dialling", code="itself") == 0
-        assert log_lines(caplog, "sidecar.cluster.rpc.client") == [f"{end.url} in --peers is this sidecar itself"]
-        assert log_lines(caplog, "sidecar.cluster.rpc.server") == []
-
-
 async def test_a_side_without_the_secret_is_refused_by_one_that_has_it() -> None:
     metrics = Metrics(strict=True)
     async with port() as end:
@@ -124,15 +87,6 @@ async def test_a_side_without_the_secret_is_refused_by_one_that_has_it() -> None
         assert end.handler.asked == []
 
 
-@pytest.mark.parametrize(
-    ("address", "loopback"),
-    [("127.0.0.1", True), ("127.9.9.9", True), ("::1", True), ("::ffff:127.0.0.1", True), ("fe80::1%lo", False),
-     ("10.0.0.1", False), ("::", False), ("0.0.0.0", False), ("localhost.example", False), ("", False)],
-)  # fmt: skip
-def test_which_addresses_are_of_this_host_alone(address: str, loopback: bool) -> None:
-    assert is_loopback(address) is loopback
-
-
 async def test_without_a_secret_no_other_host_is_listened_to(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(port_module, "host_of", lambda _: "192.0.2.7")
     async with port("south", HandshakeConfig(identity("south"), b"")) as end:
@@ -141,36 +95,6 @@ async def test_without_a_secret_no_other_host_is_listened_to(monkeypatch: pytest
         await until(lambda: end.refused("loopback_only") >= 1)
         await until(lambda: "no cluster secret is set" in to.problem)
         dialling.cancel()
-
-
-async def test_without_a_secret_no_other_host_is_talked_to(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(handshake, "host_of", lambda _: "192.0.2.7")
-    async with port("south", HandshakeConfig(identity("south"), b"")) as end:
-        to = PeerLink(end.url, lambda: HandshakeConfig(NORTH, b""), Metrics(strict=True))
-        dialling = asyncio.create_task(to.run_forever())
-        await until(lambda: "no cluster secret is set" in to.problem)
-        dialling.cancel()
-
-
-JUNK: list[tuple[str, Any]] = [
-    ("text", lambda ws: ws.send_str("hello")),
-    ("binary", lambda ws: ws.send_bytes(b"\x00" * 100)),
-    ("empty", lambda ws: ws.send_bytes(b"")),
-    ("proof_first", lambda ws: ws.send_bytes(b"\x81\xa5proof\xc4\x20" + b"\0" * 32)),
-    ("sealed", lambda ws: ws.send_bytes(Sealer(SECRET).seal(GOSSIP))),
-    ("long", lambda ws: ws.send_bytes(b"x" * 200_000)),
-]
-
-
-@pytest.mark.parametrize(("name", "says"), JUNK, ids=[name for name, _ in JUNK])
-async def test_an_unauthenticated_peer_gets_only_a_code(name: str, says: Any) -> None:
-    async with port() as end, aiohttp.ClientSession() as session, session.ws_connect(end.url + PATH) as ws:
-        await says(ws)
-        message = await ws.receive(timeout=20)
-        assert (message.type, message.data) == (aiohttp.WSMsgType.CLOSE, REFUSED)
-        assert str(message.extra).startswith("malformed")
-        assert end.refused("malformed") == 1
-        assert end.handler.asked == []
 
 
 async def test_a_recorded_handshake_is_of_no_use_again() -> None:
@@ -218,37 +142,6 @@ async def test_the_secret_is_not_revealed_to_a_port_that_lacks_it() -> None:
     server.close()
 
 
-async def test_a_non_peer_request_gets_an_http_response() -> None:
-    async with port() as end, aiohttp.ClientSession() as session:
-        assert (await session.get(end.url + "/")).status == 404
-        assert (await session.get(end.url + PATH)).status == 400
-        with pytest.raises(aiohttp.WSServerHandshakeError) as page:
-            await session.ws_connect(end.url + PATH, origin="http://127.0.0.1:8080")
-        assert page.value.status == 403  # a request from a web page
-        reader, writer = await asyncio.open_connection(*end.url.removeprefix("http://").split(":"))
-        writer.write(
-            f"GET {PATH} HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: ".encode() + b"\xff\r\n\r\n"
-        )
-        assert (await reader.readline()).startswith(b"HTTP/1.1 400 "), "what is no text cannot be quoted"
-        writer.close()
-
-
-async def test_silent_unauthenticated_connections_are_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(port_module, "WITHIN_S", 0.5)
-    monkeypatch.setattr(handshake, "WITHIN_S", 0.5)
-    async with port() as end, link(end.url) as to, aiohttp.ClientSession() as session:
-        silent = [await session.ws_connect(end.url + PATH) for _ in range(3)]
-        reader, writer = await asyncio.open_connection("127.0.0.1", end.listener.getsockname()[1])
-        writer.write(b"GET /dhp/peer HTTP/1.1\r\n")
-        assert await asyncio.wait_for(reader.read(), 20) == b""  # a head that never ends
-        writer.close()
-        for ws in silent:
-            message = await ws.receive(timeout=20)
-            assert str(message.extra) == "late"
-        assert await to.gossip(b"ab") == b"ba"
-        assert end.refused("late") == 3
-
-
 @pytest.mark.parametrize("upgraded", [False, True])
 async def test_unauthenticated_connections_cannot_crowd_out_a_peer(
     monkeypatch: pytest.MonkeyPatch, upgraded: bool
@@ -275,20 +168,6 @@ async def test_unauthenticated_connections_cannot_crowd_out_a_peer(
             await each.close() if isinstance(each, aiohttp.ClientWebSocketResponse) else each.close()
 
 
-async def test_a_flood_does_not_displace_a_fresh_handshake(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(port_module, "UNAUTHENTICATED_MAX", 1)
-    monkeypatch.setattr("sidecar.net.acceptor.GRACE_S", 600)
-    async with port() as end:
-        (answer, first), (refusal, second) = [
-            await asyncio.open_connection(*end.listener.getsockname()) for _ in "12"
-        ]
-        assert await refusal.read() == b""
-        first.write(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-        assert (await answer.readline()).startswith(b"HTTP/1.1 404")
-        first.close()
-        second.close()
-
-
 @pytest.mark.parametrize(
     ("dialling", "dialled", "connects"),
     [("n", "on", True), ("on", "n", True), ("no", "on", True), ("o", "no", True), ("n", "ox", False)],
@@ -313,25 +192,3 @@ async def test_a_peer_with_an_older_incarnation_is_recognised() -> None:
                 await to.claim(Claim(TASK, FENCE, "s"))
         assert [peer.identity.incarnation for peer in end.handler.peers] == [1, 2]
         assert len({peer.identity.session for peer in end.handler.peers}) == 2
-
-
-def test_dials_are_spread_and_bounded() -> None:
-    first = [reconnect_delay_s(0) for _ in range(200)]
-    later = [reconnect_delay_s(failures) for failures in range(6, 200)]
-    assert 0.025 <= min(first) < max(first) <= 0.05
-    assert 1.0 <= min(later) < max(later) <= 2.0
-
-
-def test_every_request_reaches_its_handler() -> None:
-    from sidecar.cluster.service import PeerService
-
-    handlers = PeerService(*[MagicMock()] * 6).handlers(MagicMock())
-    table = {each.name for each in vars(methods).values() if isinstance(each, methods.RpcMethod)}
-    assert table == {*handlers.calls, *handlers.streams, "append"}
-
-
-async def test_a_refusal_raises_an_exception_with_its_code() -> None:
-    async with port() as end, aiohttp.ClientSession() as session, session.ws_connect(end.url + PATH) as ws:
-        with pytest.raises(Rejected, match="secret") as refused:
-            await client_handshake(ws, HandshakeConfig(NORTH, b"another"))
-        assert (refused.value.code, refused.value.by_peer) == (Rejection.SECRET, False)

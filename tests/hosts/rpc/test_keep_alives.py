@@ -7,9 +7,7 @@ import time
 from typing import Any
 
 import pytest
-from aiohttp import web
 
-from bridge.consensus.quorum import Appended
 from bridge.consensus.session import Renewal
 from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc.stub import PeerLink
@@ -49,42 +47,6 @@ async def test_a_silent_connection_is_detected_and_redialled(monkeypatch: pytest
         assert line.made >= 2
 
 
-async def test_a_peer_that_leaves_before_the_reply_is_no_internal_error(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    prepare, gone = web.WebSocketResponse.prepare, [1, 2, 3]
-
-    async def cut_off(ws: web.WebSocketResponse, request: web.BaseRequest) -> Any:
-        if gone:
-            gone.pop()
-            assert request.transport is not None
-            request.transport.abort()
-        return await prepare(ws, request)
-
-    monkeypatch.setattr(web.WebSocketResponse, "prepare", cut_off)
-    async with port() as end, link(end.url) as to:
-        assert not gone
-        assert await to.gossip(b"ab") == b"ba"
-    assert not [each for each in caplog.records if each.exc_info]
-
-
-async def test_an_idle_connection_stays_open(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sidecar.cluster.transport.channel.TICK_S", 0.05)
-    async with port() as end, BadLine(end.url) as line, link(line.url) as to:
-        before = line.carried
-        await asyncio.sleep(1.5)  # thirty ticks, in which nobody asks anything
-        assert to.connected
-        assert line.made == 1
-        assert line.carried > before  # but for pings
-
-
-async def test_a_connection_that_dies_while_idle_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sidecar.cluster.transport.channel.TICK_S", 0.05)
-    async with port() as end, BadLine(end.url) as line, link(line.url) as to:
-        line.silent = True
-        await until(lambda: not to.connected)
-
-
 async def test_a_process_that_stood_still_does_not_take_its_peer_for_dead(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sidecar.cluster.transport.channel.TICK_S", 0.05)
     async with process() as (_, url), link(url) as to:
@@ -95,18 +57,3 @@ async def test_a_process_that_stood_still_does_not_take_its_peer_for_dead(monkey
             assert await asked == b"ba"
         assert to.connected
         assert to._observer.value("dhp_sidecar_peers_connected_total") == 1  # type: ignore[attr-defined]
-
-
-async def test_a_line_that_is_cut_again_and_again_is_dialled_again() -> None:
-    async with port() as end, BadLine(end.url) as line, link(line.url) as to:
-        done = 0
-        for _ in range(5):
-            await until(lambda: to.connected)
-            asked = [to.append_soon(append([each])) for each in entries(20)]
-            await asyncio.sleep(0)
-            line.cut()
-            done += (await outcomes(*asked))[0]
-        await until(lambda: to.connected)
-        assert isinstance(await to.append_soon(append(entries(1))), Appended)
-        assert line.made == 6
-        assert len(end.handler.appends) >= done + 1

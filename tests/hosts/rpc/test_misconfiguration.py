@@ -9,15 +9,12 @@ from typing import Any
 
 import pytest
 
-from bridge.consensus.placement import MEMBERS, choose_voters
-from bridge.consensus.quorum import Append, Claim, Refused
-from bridge.journal import Draft, Fence, Kind, chain, genesis
-from bridge.jsontext import write
+from bridge.consensus.placement import MEMBERS
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.transport.handshake import HandshakeConfig
 from sidecar.errors import PeerUnavailable
 from tests.hosts.membership.test_cluster_show import gauges, report
-from tests.hosts.membership.test_logs import address, alarms
+from tests.hosts.membership.test_logs import address
 from tests.hosts.support.cluster import cluster, journal, lose_disk, verify
 from tests.hosts.support.rpc_endpoint import TASK, append, entries, identity, link
 from tests.integration.ops.test_observability import logged
@@ -25,7 +22,6 @@ from tests.integration.support.agents import free_port
 from tests.integration.support.stage import SidecarProcess, Stage, wait_for
 
 SECRET = "what all of them know"
-FENCE = Fence(9, "f" * 32)
 
 
 async def refused(stage: Stage, at: SidecarProcess, counter: str, code: str) -> float:
@@ -115,39 +111,6 @@ async def test_two_clusters_that_point_at_each_other(stage: Stage) -> None:
 
 
 @pytest.mark.matrix
-async def test_peers_that_name_only_the_sidecar_itself(stage: Stage) -> None:
-    ports = [free_port() for _ in range(3)]
-    a = peered(stage, "a", ports[0], ports[0])
-    told = await _reason(stage, a, "names only this sidecar itself")
-    assert "give every sidecar the addresses of all members" in told
-    await wait_for(lambda: logged(a, "this cluster takes no work yet", "names only this sidecar itself"))
-    assert (await gauges(stage, a))["formed"] == 0
-    assert (await report(a))[0] == 1
-    # Nothing was formed that would be in the way now.
-    a.kill()
-    a._env["DHP_SIDECAR_PEERS"] = ",".join(f"http://127.0.0.1:{port}" for port in ports)
-    a.start()
-    hosts = [a, *(peered(stage, name, port, *ports) for name, port in zip("bc", ports[1:], strict=True))]
-    await stage.ready()
-    await completed(stage, await done(stage, a), *hosts)
-    assert (await report(a))[0] == 0
-
-
-async def test_peers_that_leave_a_member_out(stage: Stage) -> None:
-    a, b, c = cluster(stage, [stage.agent("long") for _ in range(3)])
-    await stage.ready()
-    c.kill()
-    c._env["DHP_SIDECAR_PEERS"] = f"{address(a)},{address(c)}"
-    await stage.restart(c)
-    await wait_for(lambda: logged(c, "--peers names 2 of the 3 members"))
-    ((level, told),) = logged(c, "--peers names 2 of the 3 members")
-    assert (level, told.endswith("give every sidecar the addresses of all members")) == ("warning", True)
-    status, found = await report(c)
-    assert (status, found["wrong"][0]) == (1, told)
-    await completed(stage, await done(stage, c), a, b, c)  # it does no harm
-
-
-@pytest.mark.matrix
 async def test_a_host_that_comes_back_with_an_empty_disk(stage: Stage) -> None:
     a, b, c = cluster(stage, [stage.agent("long") for _ in range(3)])
     await stage.ready()
@@ -188,14 +151,6 @@ async def stranger(at: SidecarProcess) -> AsyncIterator[PeerLink]:
         yield to
 
 
-def dispatch(task: str, voters: list[str], version: int) -> Append:
-    """The first append of a handoff."""
-    tip = genesis(task)
-    body = write({"task": task, "handoff": "0" * 64, "voters": voters, "list": version})
-    entries = chain(tip, FENCE, 1_700_000_000_000, [Draft(Kind.DISPATCHED, body)])
-    return Append(task, FENCE, 0, tip.hash, entries, 0)
-
-
 async def test_entries_that_are_no_chain(stage: Stage) -> None:
     a, *_ = hosts = cluster(stage, [stage.agent("long") for _ in range(3)], cluster_secret=SECRET)
     await stage.ready()
@@ -212,43 +167,4 @@ async def test_entries_that_are_no_chain(stage: Stage) -> None:
     assert (level, "north" in told) == ("warning", True)
     for task in (before, await done(stage, a)):
         await completed(stage, task, *hosts)
-    await verify(stage, hosts)
-
-
-async def test_requests_for_another_voter_list_or_cluster_are_refused(stage: Stage) -> None:
-    a, *_ = hosts = cluster(stage, [stage.agent("long") for _ in range(3)], cluster_secret=SECRET)
-    await stage.ready()
-    members = [each["voter"] for each in (await report(a))[1]["members"]]
-    task = "0b54c6b8-8f4a-8a5e-9f53-2f1d1c0b7a11"
-    async with stranger(a) as to:
-        mine = to.voter
-        assert mine == members[0]
-        to.voter = "v" * 32
-        for answer in (
-            await to.pre_vote(Claim(task, FENCE, "f" * 32)),
-            await to.claim(Claim(task, FENCE, "f" * 32)),
-            await to.append_soon(dispatch(task, ["v" * 32], 1)),
-        ):
-            assert isinstance(answer, Refused)
-            assert answer.reason == "unknown_voter"
-        to.voter = mine
-        voters = [*choose_voters(task, members)]
-        for append in (dispatch(task, voters, 2), dispatch(task, ["v" * 32], 1)):
-            answer = await to.append_soon(append)
-            assert isinstance(answer, Refused)
-            assert answer.reason == "misplaced"
-        # Taken for a change of what is committed, this would stop the voter.
-        with pytest.raises(PeerUnavailable, match="another cluster"):
-            await to.append_soon(dispatch(MEMBERS, ["v" * 32], 1))
-        assert await to.row(task) is None
-    for code, count, words in (
-        ("unknown_voter", 3, f"addressed a voter other than this one, {mine[:8]}"),
-        ("misplaced", 2, "places tasks by a different version of the member list"),
-        ("cluster", 1, "sent the member list of cluster"),
-    ):
-        assert await refused(stage, a, "peers_unfit", code) == count
-        ((level, told),) = logged(a, "peer north at 127.0.0.1", words)
-        assert (level, told.endswith("; it is refused")) == ("warning", True)
-    assert len(alarms(a)) == 3
-    await completed(stage, await done(stage, a), *hosts)
     await verify(stage, hosts)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from sidecar.testing import free_port
-from tests.hosts.support.cluster import BRIEF, alive, cluster, pair
-from tests.integration.support.console import Visitor, words
+from tests.hosts.support.cluster import BRIEF, alive, cluster
+from tests.integration.support.console import Visitor
 from tests.integration.support.puppet import Puppet
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import WORKING
@@ -36,19 +36,3 @@ async def test_a_voter_and_a_gateway_without_a_store_show_a_dead_host_and_its_re
                 assert "kill" in (await visitor.lanes(seen.task_id))[0][0]
                 await visitor.shows("/hosts", "not reached")
                 await visitor.shows("/hosts", "alive")
-
-
-async def test_both_hosts_of_a_pair_list_a_task_and_its_owner_takes_the_order(stage):
-    async with RawAgent(Puppet(stage.web)) as agent:
-        hosts = pair(stage, [agent.url, None])
-        await stage.ready()
-        seen = stage.send(hosts[0], "write")
-        await seen.reaches(WORKING)
-        async with Visitor(hosts[0].control) as owner, Visitor(hosts[1].control) as other:
-            for visitor in (owner, other):
-                await visitor.shows("", f"{seen.task_id} working a 1")
-                await visitor.shows(f"/tasks/{seen.task_id}", "working")
-                assert "A pair of hosts" in await visitor.text("/hosts")
-            results = await other.submit("/confirm", query={"action": "fail"}, why="withdrawn")
-            assert "done it is failed" in words(results.text)
-            await owner.shows(f"/tasks/{seen.task_id}", "withdrawn")

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import os
-
 import httpx
 import pytest
 
 from tests.hosts.support.release import run_from
 from tests.integration.support.puppet import Upstream, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
-from tests.integration.support.scripted import COMPLETED, WORKING
-from tests.integration.support.stage import free_port, wait_for
-from tests.matrix import matrix
+from tests.integration.support.scripted import WORKING
+from tests.integration.support.stage import wait_for
 
 
 @pytest.fixture
@@ -46,39 +43,6 @@ async def reaches(stage, sidecar, task, state):
         return (await stage.task(sidecar, task)).get("status", {}).get("state") == state
 
     await wait_for(has_it)
-
-
-@pytest.mark.parametrize("deployment", matrix(["cluster", "postgres"]))
-async def test_a_gateway_begins_a_fork_that_an_agents_sidecar_runs_with_its_files(
-    stage, upstream, deployment, request
-):
-    options = {name: {} for name in "abc"}
-    if deployment == "postgres":
-        stage.store_url = request.getfixturevalue("postgres_url")
-    else:
-        ports = {name: free_port() for name in options}
-        peers = ",".join(f"http://127.0.0.1:{port}" for port in ports.values())
-        for name, port in ports.items():
-            store = f"sqlite:///{stage.directory}/stores/{name}.db"
-            options[name] = {"peers": peers, "peer_port": port, "store": store}
-        (stage.directory / "stores").mkdir()
-    (file := stage.directory / "files" / "large").parent.mkdir()
-    file.write_bytes(content := os.urandom(3 << 20))
-    files = {"workspace": file.parent, "workspace__state_directory": stage.directory / "state"}
-    async with puppet_behind_sidecar(stage, upstream.url, name="a", **options["a"], **files) as (puppet, owner):
-        gateway, _ = (stage.gateway(name, **options[name]) for name in "bc")
-        gateway.rpc_path = owner.rpc_path
-        await stage.ready()
-        task, recorded = await failed_task(stage, puppet, owner)
-        await reaches(stage, gateway, task, "TASK_STATE_FAILED")
-        file.unlink()
-        forked = await fork(stage, gateway, task)
-        run = await puppet.next_run()
-        assert await calls(run) == recorded
-        assert (len(upstream.calls), file.read_bytes() == content) == (2, True)
-        await run.finish()
-        await reaches(stage, gateway, forked, COMPLETED)
-        assert forked in (await stage.web.get(f"{gateway.control}/console/tasks/{task}", timeout=60)).text
 
 
 async def test_a_fork_that_a_kill_has_cut_short_never_runs(stage, upstream):

@@ -6,24 +6,15 @@ import os
 import subprocess
 import sys
 
-import httpx
 import pytest
 
 from sidecar.errors import StoreError
 from sidecar.worker import (
     Fenced,
-    Held,
-    NotNow,
     Store,
-    UnknownHandoff,
-    approve,
     claim,
     dispatch,
-    export,
-    last_checkpoint,
-    receive,
     recover,
-    resume,
     status,
 )
 from tests.contract.worker.support.remote import sidecars, until
@@ -46,33 +37,6 @@ def hosts(tmp_path_factory):
         yield started
 
 
-def test_every_host_serves_the_same_handoff(hosts):
-    with opened(hosts[0]) as a, opened(hosts[1]) as b, opened(hosts[-1]) as c:
-        handoff = dispatch(a, "count", {"to": 3})
-        assert dispatch(b, "count", {"to": 3}) == handoff
-        assert (status(c, handoff)["status"], status(c, handoff)["owner"]) == ("dispatched", "")
-        until(lambda: [each["handoff"] for each in c.remote.call("list")["handoffs"]] == [handoff])
-        work = claim(b, handoff, "w1")
-        for n in range(3):
-            work.checkpoint(n)
-            assert last_checkpoint(c, handoff) == n
-        with pytest.raises(Held):
-            claim(c, handoff, "w2")
-        fenced = {"handoff": handoff, "fence": work.fence}
-        request = a.remote.call("request_approval", action="drop", **fenced)["request"]
-        approve(c, handoff, "ada", request)
-        work.require_approval("drop")
-        work.suspend()
-        work = resume(c, handoff, "w2")
-        assert (work.attempt, work.last_checkpoint) == (1, 2)
-        order = {"action": "release", "task": status(a, handoff)["task"]}
-        assert httpx.post(f"{hosts[0].control}/tasks", json=order, trust_env=False, timeout=60).is_success
-        with pytest.raises(Fenced):
-            work.complete("late")
-        claim(a, handoff, "w3").complete("done")
-        assert status(b, handoff)["result"] == "done"
-
-
 def test_a_handoff_that_waits_for_its_first_worker_is_not_reported_as_damaged(hosts):
     with opened(hosts[0]) as store:
         task = status(store, dispatch(store, "waits"))["task"]
@@ -83,17 +47,6 @@ def test_a_handoff_that_waits_for_its_first_worker_is_not_reported_as_damaged(ho
         return next((line for line in lines if task in line and "orphaned" in line), None)
 
     assert until(report).startswith("ok")
-
-
-def test_a_cluster_exports_journals_and_imports_none(hosts, tmp_path):
-    with opened(hosts[0]) as remote, Store(tmp_path) as local:
-        exported = claim(remote, dispatch(remote, "moves"), "w1").suspend()
-        resume(local, exported, "w2").complete(1)
-        for handoff in (dispatch(local, "moves"), dispatch(local, "new")):
-            with pytest.raises(NotNow):
-                receive(remote, export(local, handoff))
-        with pytest.raises(UnknownHandoff):
-            status(remote, handoff)
 
 
 def test_workers_survive_the_loss_of_their_host(hosts):

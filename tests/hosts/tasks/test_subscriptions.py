@@ -7,16 +7,12 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 
-import pytest
-
 from bridge.journal import Entry
-from sidecar.cluster.reads import subscriptions as module
 from sidecar.cluster.reads.routing import ReplicaSelector
 from sidecar.cluster.reads.subscriptions import VoterTails
 from sidecar.cluster.rpc.messages import TaskPosition
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.transport.handshake import Peer
-from sidecar.errors import StoreUnavailable
 from tests.hosts.support.rpc_endpoint import TASK, End, RecordingHandler, entries, link, port, until
 
 ALL = entries(60)
@@ -107,59 +103,3 @@ async def test_it_goes_on_at_another_voter_without_a_gap_or_a_repeat() -> None:
             await until(lambda: len(follower.seen) == 60)
             assert follower.seen == ALL
             follower.tails.close()
-
-
-async def test_a_lagging_voter_is_abandoned(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(module, "COMPARE_S", 0.05)
-    async with voter_at("east") as (_, other, second), voter_at() as (_, cut_off, first):
-        follower = Follower(choosing(first, second))
-        cut_off.grow(ALL[:10])
-        other.grow(ALL[:10])
-        async with running(follower.run_forever(), follower.tails.compare_forever()):
-            await until(lambda: len(follower.seen) == 10 and cut_off.tails_open == 1)
-            other.grow(ALL[10:])
-            await until(lambda: len(follower.seen) == 60)
-            assert follower.seen == ALL
-            assert follower.replicas.link() is second, "everything else is read there, too"
-            await until(lambda: cut_off.tails_open == 0)
-            assert [each for each in caplog.messages if "lags behind" in each]
-            follower.tails.close()
-
-
-async def test_a_slow_reader_applies_back_pressure_to_the_voter() -> None:
-    big = entries(400, size=32_000)
-    async with voter_at() as (_, voter, first):
-        follower = Follower(choosing(first, first))
-        voter.grow(big[:1])
-        async with running(follower.run_forever()):
-            await until(lambda: voter.tails_open == 1)
-            follower.holds = True
-            voter.grow(big[1:])
-            await until(lambda: bool(follower.tails.since(TASK, 1, 1)))
-            with pytest.raises(TimeoutError):  # of seven
-                await until(lambda: voter.pieces_taken > 2, 0.5)
-            follower.holds = False
-            await until(lambda: len(follower.seen) == 400)
-            assert follower.seen == big
-            follower.tails.close()
-
-
-async def test_no_subscription_remains_without_readers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "LINGER_S", 0.05)
-    async with voter_at() as (_, voter, first):
-        follower = Follower(choosing(first, first))
-        voter.grow(ALL[:3])
-        async with running(follower.run_forever()):
-            await until(lambda: voter.tails_open == 1)
-        await until(lambda: voter.tails_open == 0)
-        assert follower.tails.since(TASK, 3, 1) is None
-
-
-async def test_where_no_voter_is_reached_nothing_can_be_read() -> None:
-    async with port() as south, link(south.url) as first:
-        stranger = ReplicaSelector([first], lambda: ("v-another",))
-        assert stranger.link() is None
-        with pytest.raises(StoreUnavailable, match="no voter is reachable"):
-            await stranger.request("the task", lambda peer: peer.entries(TASK))

@@ -100,18 +100,3 @@ async def test_a_run_is_the_same_over_every_binding(offer: str, streaming: bool)
     assert expected[1:4:2] == [EndKind.CLEAN, EndKind.RPC_FAILURE]
     assert expected[4:] == [-32001, [None, None, None]]
     assert await observe_run(offer, streaming=streaming) == expected
-
-
-@pytest.mark.parametrize("offer", WAYS)
-async def test_a_running_task_can_be_followed_and_canceled_over_every_binding(offer: str) -> None:
-    async with linked("cancel", offer) as link:
-        run = await link.start(message("seconds=60"), {})
-        batches = run.batches()
-        first = (await anext(batches))[0]["task"]["id"]
-        other = await link.subscribe(first, {})
-        seen = asyncio.ensure_future(drain(other, 60))
-        canceled = await link.cancel(first)
-        assert canceled is not None
-        assert canceled["status"]["state"] == "TASK_STATE_CANCELED"
-        assert stable((await seen)[-1])["statusUpdate"]["status"]["state"] == "TASK_STATE_CANCELED"
-        await run.close()

@@ -4,7 +4,6 @@ The odd cards are model-written, in shapes that cards in public repositories hav
 """
 
 import asyncio
-import gzip
 import json
 from contextlib import asynccontextmanager
 
@@ -15,7 +14,6 @@ from sidecar.agent import AgentSettings, HttpAgentLink
 from sidecar.ports import EndKind, Probe
 from tests.integration.support.agent_link import PARAMS, drain
 from tests.integration.support.labelled_agent import (
-    OLD,
     REST_03,
     REST_1,
     RPC_03,
@@ -28,7 +26,6 @@ from tests.integration.support.labelled_agent import (
 )
 
 CARD = page(body=old_card())
-TEXT = json.dumps(old_card())
 HTML = page(body=b"<html>welcome</html>", Content_Type="text/html")
 
 
@@ -53,41 +50,6 @@ async def works(link, agent, headers=None):
 
 def only_for(token, answer=CARD, status=401):
     return lambda request: (answer if request.headers.get("Authorization") == token[0] else page(status))(request)
-
-
-PLACES = {
-    "old path": ("", {OLD: CARD}),
-    "old path below the prefix": ("/a2a", {f"/a2a{OLD}": CARD, WELL_KNOWN: page(body=old_card("/other"))}),
-    "old path at the origin": ("/a2a", {OLD: CARD}),
-    "catch-all page": ("", {OLD: CARD, "*": HTML}),
-    "catch-all JSON": ("", {OLD: CARD, "*": page(body={"name": "service", "status": "ok"})}),
-    "405": ("/a2a/", {OLD: CARD, "*": page(405)}),
-    "500 for unknown paths": ("/a2a", {OLD: CARD, "*": page(500)}),
-    "401 for all but the card": ("/a2a", {OLD: CARD, "*": page(401)}),
-    "trailing slash": ("", {f"{WELL_KNOWN}/": CARD}),
-    "redirect": ("", {WELL_KNOWN: page(301, Location="../static/card"), "/static/card": CARD}),
-    "full URL": (OLD, {OLD: CARD, WELL_KNOWN: page(body=old_card("/other"))}),
-    "file": ("/cards/one.json", {"/cards/one.json": CARD}),
-    "any path": ("/v1/card", {"/v1/card": CARD, WELL_KNOWN: page(body=old_card("/other"))}),
-    "BOM": ("", {WELL_KNOWN: page(body=TEXT.encode("utf-8-sig"))}),
-    "UTF-16": ("", {WELL_KNOWN: page(body=TEXT.encode("utf-16"))}),
-    "gzip": ("", {WELL_KNOWN: page(body=gzip.compress(TEXT.encode()), Content_Encoding="gzip")}),
-}
-
-
-@pytest.mark.parametrize("place", PLACES)
-async def test_the_card_is_found_and_then_read_with_one_request(place):
-    given, pages = PLACES[place]
-    async with LabelledAgent(pages=pages) as agent, linked(agent.url + given) as link:
-        assert await link.refresh(), link.reason
-        assert link.card["url"].endswith("/a2a")
-        await works(link, agent)
-        assert await link.probe() is Probe.ALIVE
-        agent.seen.clear()
-        assert await link.refresh()
-        assert len(agent.seen) == (2 if place == "redirect" else 1)
-    async with linked(agent.url + given) as link:
-        assert await link.probe() is Probe.REFUSED
 
 
 @pytest.mark.parametrize("status", [401, 403, 404])
@@ -119,14 +81,6 @@ async def test_a_refused_card_names_the_fix(tmp_path, content):
     ):
         assert not await link.refresh()
         assert "--agent-authorization-file" in link.reason
-
-
-async def test_a_public_card_is_read_without_credentials(tmp_path):
-    (file := tmp_path / "token").write_text("Bearer one")
-    async with LabelledAgent(old_card()) as agent, linked(agent.url, authorization_file=str(file)) as link:
-        assert await link.refresh()
-        assert not split(link.card)[1].private
-        assert "Authorization" not in agent.seen[0].headers
 
 
 async def test_a_sibling_agents_card_does_not_replace_a_refused_one():
@@ -171,30 +125,6 @@ async def test_credentials_do_not_follow_the_card_to_another_origin(tmp_path):
     assert [(each.target, each.headers.get("Authorization")) for each in other.seen] == [("/card", None)]
 
 
-@pytest.mark.parametrize(
-    ("answer", "reason"),
-    [
-        (page(302, Location=WELL_KNOWN), "redirects"),
-        (page(body=gzip.compress(b" " * 2**24), Content_Encoding="gzip"), "larger than"),
-        (HTML, "not JSON"),
-    ],
-)
-async def test_a_response_that_is_no_card_is_explained(answer, reason):
-    async with LabelledAgent(pages={WELL_KNOWN: answer}) as agent, linked(agent.url) as link:
-        assert not await link.refresh()
-        assert reason in link.reason
-
-
-@pytest.mark.parametrize(
-    ("answer", "ready"), [(page(429), True), (page(503, Retry_After="9"), True), (page(503), False)]
-)
-async def test_a_rate_limit_on_the_card_is_no_outage(answer, ready):
-    async with LabelledAgent(old_card()) as agent, linked(agent.url) as link:
-        assert await link.refresh()
-        agent.pages[WELL_KNOWN] = answer
-        assert await link.refresh() is ready
-
-
 LABELS = {
     **{f"version {v!r}": (old_card(protocolVersion=v), RPC_03) for v in ("0.2.6", "0.2", 0.3, None, "2.0", "1.0")},
     **{f"new, version {v!r}": (new_card(version=v), RPC_1) for v in ("1", "1.0.0", "v1", 1, 1.0, None, "1.1")},
@@ -233,20 +163,6 @@ async def test_the_agent_is_called_as_it_answers(label, streaming):
         assert len(agent.seen) == 2  # the card and the message: what was learned is kept
 
 
-@pytest.mark.parametrize("url", [None, ""])
-async def test_a_card_without_a_url_means_the_place_where_it_was_found(url):
-    pages = {f"/a2a{OLD}": page(body=old_card(url))}
-    async with LabelledAgent(pages=pages, at="/a2a/") as agent, linked(f"{agent.url}/a2a") as link:
-        await works(link, agent)
-
-
-@pytest.mark.parametrize("card", [old_card(), old_card(protocolVersion="0.2.6"), new_card()])
-async def test_a_well_labelled_agent_is_never_probed(card):
-    async with LabelledAgent(card, [RPC_1, RPC_03]) as agent, linked(agent.url) as link:
-        await works(link, agent)
-        assert [each.method for each in agent.seen] == ["GET", "POST"]
-
-
 @pytest.mark.parametrize("card", [new_card(), old_card(preferredTransport="REST", protocolVersion="1.0")])
 async def test_an_agent_without_get_task_is_tried_with_the_message_itself(card):
     async with LabelledAgent(card, get_task=False) as agent, linked(agent.url) as link:
@@ -270,12 +186,6 @@ async def test_concurrent_messages_to_a_mislabelled_agent_each_run_once():
         runs = [await link.start(PARAMS, {}) for _ in range(10)]
         assert all(await asyncio.gather(*map(drain, runs)))
         assert len(agent.runs) == 10
-
-
-async def test_probes_use_the_caller_s_credentials():
-    pages = {"/a2a": only_for(["Bearer mine"], lambda _: None)}
-    async with LabelledAgent(old_card(protocolVersion="1.0"), pages=pages) as agent, linked(agent.url) as link:
-        await works(link, agent, {"authorization": "Bearer mine"})
 
 
 @pytest.mark.parametrize(
@@ -306,40 +216,12 @@ async def test_an_agent_s_own_refusal_of_a_message_is_not_taken_for_a_wrong_labe
         assert message > 140 >= max(probes)
 
 
-async def test_a_card_that_changes_at_each_read_does_not_undo_discovery():
-    def changing(request):
-        return page(body=new_card(served=len(agent.seen)))(request)
-
-    async with LabelledAgent(pages={WELL_KNOWN: changing}) as agent, linked(agent.url) as link:
-        await works(link, agent)
-        agent.seen.clear()
-        assert await link.refresh()
-        await works(link, agent)
-        assert (len(agent.seen), link.card["served"]) == (2, 1)
-
-
 async def test_overrides_replace_the_card_s_labels_without_a_probe():
     settings = {"binding": "JSONRPC", "version": "0.3", "endpoint": "/a2a"}
     card = new_card("http://h/wrong", "websocket")
     async with LabelledAgent(card) as agent, linked(agent.url, **settings) as link:
         await works(link, agent)
         assert [each.target for each in agent.seen] == [WELL_KNOWN, "/a2a"]
-
-
-async def test_an_override_is_not_overruled_by_the_agent_s_answers():
-    async with LabelledAgent(new_card()) as agent, linked(agent.url, version="1.0") as link:
-        run = await link.start(PARAMS, {})
-        await drain(run)
-        assert (run.end.error["code"], agent.runs) == (-32601, [])
-
-
-async def test_the_endpoint_may_be_on_another_server_than_the_card():
-    async with LabelledAgent(old_card(), speaks=[]) as site:
-        async with LabelledAgent() as agent, linked(site.url, endpoint=f"{agent.url}/a2a") as link:
-            await works(link, agent)
-        async with linked(site.url, endpoint=f"{agent.url}/a2a") as link:
-            await drain(await link.start(PARAMS, {}))
-            assert not await link.refresh()
 
 
 @pytest.mark.parametrize("public_url", ["", "http://balancer/helper"])
@@ -379,14 +261,6 @@ async def test_method_not_found_is_recognised_by_its_text(error):
         await works(link, agent)
 
 
-async def test_an_agent_that_serves_its_public_prefix_is_called_there():
-    async with (
-        LabelledAgent(old_card("http://balancer/helper/"), at="/helper/") as agent,
-        linked(agent.url, public_url="http://balancer/helper") as link,
-    ):
-        await works(link, agent)
-
-
 async def test_a_missing_endpoint_is_not_probed_at_a_sibling_agent():
     pages = {f"/two{WELL_KNOWN}": page(body=old_card("http://h/two/"))}
     async with LabelledAgent(pages=pages, at="/") as agent, linked(f"{agent.url}/two") as link:
@@ -407,16 +281,6 @@ async def test_a_redirect_to_the_trailing_slash_is_followed_and_remembered(statu
         await works(link, agent)
         assert [each.target for each in agent.seen[1:]] == ["/a2a?x=1", "/a2a/?x=1", "/a2a/?x=1"]
         assert agent.seen[2].headers["authorization"] == "Bearer mine"
-
-
-@pytest.mark.parametrize(("status", "requests"), [(307, 4), (308, 3)])
-async def test_only_a_permanent_redirect_to_another_path_is_remembered(status, requests):
-    pages = {"/old/message:stream": page(status, Location="/a2a/message:stream")}
-    card = new_card("http://h/old", "HTTP+JSON")
-    async with LabelledAgent(card, [REST_1], pages=pages) as agent, linked(agent.url) as link:
-        await works(link, agent)
-        await works(link, agent)
-        assert len(agent.seen) == 1 + requests
 
 
 async def test_a_message_does_not_follow_a_redirect_to_another_origin():

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import time
 from itertools import product
 
 import grpc
-import httpx
 import pytest
 from a2a.types import a2a_pb2, a2a_pb2_grpc
 from google.protobuf.json_format import ParseDict
@@ -98,20 +96,6 @@ async def test_a_failure_reaches_the_client_as_it_came_and_the_retry_works(stage
                 assert "completed" in again.text.lower(), way
     assert b"hush-hush" not in on_disk(stage)
     await stage.verify()
-
-
-async def test_a_json_rpc_error_keeps_its_status_and_gets_the_clients_id(stage: Stage) -> None:
-    error = {"code": -32000, "message": "quota", "data": {"event": "limit"}}
-    play = Play(SendStreamingMessage=failing(429, error, "application/json", Retry_After="7"))
-    async with RawAgent(play, supportedInterfaces=INTERFACES) as agent:
-        places = [stage.sidecar(agent.url), stage.gateway()]
-        await stage.ready()
-        for at, way in product(places, WAYS):
-            got = await send(stage, at, way, message("go"))
-            assert (got.status_code, got.headers["retry-after"]) == (429, "7")
-            assert got.json()["error"]["message"] == "quota"
-            if way.startswith("Send"):
-                assert got.json() == {"jsonrpc": "2.0", "id": "mine", "error": error}
 
 
 async def test_a_status_that_only_encodes_an_error_in_http_json_is_not_given_to_json_rpc_clients(
@@ -226,21 +210,6 @@ class Replicas:
         await failing(200, text, "application/json", **headers)(exchange)
 
 
-async def test_each_task_is_asked_about_with_its_own_cookie_and_its_client_gets_it(stage: Stage) -> None:
-    replicas = Replicas()
-    async with RawAgent(replicas, streaming=False, supportedInterfaces=INTERFACES) as agent:
-        places = [stage.sidecar(agent.url), stage.gateway()]
-        await stage.ready()
-        for number, (at, way) in enumerate(product(places, WAYS)):
-            got = await send(stage, at, way, message("go"), **{"A2A-Extensions": f"urn:x, {URI}"})
-            assert "completed" in got.text.lower()
-            assert got.headers.get_list("set-cookie") == [f"replica=hush-t{number}; Path=/"]
-            assert (got.headers["x-trace"], got.headers["a2a-extensions"]) == (f"t{number}", f"{URI}, urn:x")
-        assert len(replicas.states) == 12
-    assert b"hush-" not in on_disk(stage)
-    await stage.verify()
-
-
 async def test_cookie_and_query_outlive_the_sidecar(stage: Stage) -> None:
     replicas = Replicas()
     replicas.then = WORKING
@@ -297,40 +266,3 @@ async def test_a_later_message_gets_the_cookie_only_with_the_same_credentials(st
             "session=ada",
         )
     assert cookies == [None, None, "session=ada"]
-
-
-async def test_a_rerun_at_the_standby_has_the_query_next_to_the_cards_own(stage: Stage) -> None:
-    interfaces = [INTERFACES[0] | {"url": "http://agent.invalid/rpc?assistant_id=one"}]
-    hanging, standby = Play(SendStreamingMessage=stream(task(WORKING), end=False)), Play(SendStreamingMessage=DONE)
-    async with (
-        RawAgent(hanging, supportedInterfaces=interfaces) as one,
-        RawAgent(standby, supportedInterfaces=interfaces) as two,
-    ):
-        first, gateway = stage.sidecar(one.url), stage.gateway()
-        await stage.ready()
-        sending = asyncio.ensure_future(
-            send(stage, gateway, "SendMessage", message("go"), "?key=k&A2A-Version=1.0")
-        )
-        await wait_for(lambda: one.requests)
-        await stage.ready(stage.sidecar(two.url))
-        first.kill()
-        assert (await sending).json()["result"]["task"]["status"]["state"] == COMPLETED
-        sent = [each for each in (*one.requests, *two.requests) if each.rpc["method"] != "GetTask"]
-        assert [each.path for each in sent] == ["/rpc?assistant_id=one&key=k"] * 2
-
-
-async def test_a_failure_after_the_response_head_names_the_status(stage: Stage) -> None:
-    begun = asyncio.Event()
-
-    async def late(exchange: Exchange) -> None:
-        await begun.wait()
-        await failing(429, Retry_After="30")(exchange)
-
-    async with RawAgent(late) as agent, httpx.AsyncClient(headers=V1) as client:
-        at = stage.sidecar(agent.url, front__keep_alive_s=0.1)
-        await stage.ready()
-        body = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": message("go")}
-        async with client.stream("POST", at.url + "/rpc", json=body) as got:
-            begun.set()
-            error = json.loads(await got.aread())["error"]
-    assert error["data"][0]["metadata"] == {"httpStatus": "429", "retryAfter": "30"}

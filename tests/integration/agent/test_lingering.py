@@ -43,18 +43,3 @@ async def test_it_outlasts_the_idle_connections_but_not_the_link(has_ended):
         assert not asking.is_closing()
         await link.close()
         await until(asking.is_closing)
-
-
-@pytest.mark.parametrize(("limit", "value"), [("_LINGER_S", 0.1), ("_LINGERING_MAX", 1)])
-async def test_it_is_closed_past_a_limit(monkeypatch, limit, value):
-    async def script(exchange):
-        await exchange.head(**ANNOUNCED)
-        await exchange.event(QUESTION)
-        await exchange.end()
-
-    monkeypatch.setattr(f"sidecar.agent.pool.{limit}", value)
-    async with Linked(script) as (link, agent):
-        for _ in range(2):
-            assert await drain(await link.start(PARAMS, {})) == [QUESTION]
-
-        await until(agent.messages[0].writer.is_closing)

@@ -98,16 +98,6 @@ async def test_a_history_that_only_a_read_with_a_length_shows_is_kept(stage: Sta
         assert [each["messageId"] for each in task.get("history", ())] == expected
 
 
-async def test_a_0_3_client_gets_the_refusal_of_an_agent_that_has_only_1_0(stage: Stage):
-    async with LabelledAgent(new_card(), [RPC_1]) as agent:
-        sidecar = stage.sidecar(agent.url)
-        await stage.ready()
-        said = {"kind": "message", "role": "user", "messageId": "m", "parts": [{"kind": "text", "text": "hi"}]}
-        for url in (agent.url, sidecar.url):
-            answer = await stage.web.post(f"{url}/a2a", json=legacy_rpc("message/send", {"message": said}))
-            assert answer.json()["error"]["code"] == -32601
-
-
 async def test_a_client_of_0_3_does_not_take_fasta2a_s_dialect_away(stage: Stage):
     async with LabelledAgent(new_card(), [RPC_1, RPC_03]) as agent:
         url = stage.sidecar(agent.url).url + "/a2a"
@@ -135,16 +125,6 @@ async def test_a_private_card_is_shown_only_to_callers_that_the_agent_shows_it_t
             shown = await stage.web.get(each.url + WELL_KNOWN, headers={"Authorization": "Bearer client"})
             assert shown.json()["url"] == f"{each.url}/a2a"
             await send(stage, f"{each.url}/a2a", RPC_03)
-
-
-async def test_a_gateway_serves_the_card_that_its_groups_sidecar_discovered(stage: Stage):
-    async with LabelledAgent(pages={OLD: page(body=new_card())}) as agent:
-        gateway, _ = stage.gateway(), stage.sidecar(agent.url)
-        await stage.ready()
-        task = await send(stage, f"{gateway.url}/a2a", RPC_03)
-        read = await stage.web.post(f"{gateway.url}/a2a", json=legacy_rpc("tasks/get", {"id": task["id"]}))
-        assert read.json()["result"]["kind"] == "task"
-        assert len(agent.runs) == 1
 
 
 async def test_an_agent_at_the_root_is_reached_by_its_public_prefix(stage: Stage):

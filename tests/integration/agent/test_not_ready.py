@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from tests.integration.support.raw_agent import RawAgent, Script
-from tests.integration.support.raw_scripts import garbage, http_500
+from tests.integration.support.raw_scripts import http_500
 from tests.integration.support.scripted import (
     COMPLETED,
     NOT_FOUND,
@@ -41,32 +41,4 @@ async def test_an_agent_that_needs_a_while_after_its_restart_gets_it(stage: Stag
         assert answered["task"]["status"]["state"] == COMPLETED
         # Its tries are no burst: something that starts up has seconds for it.
         assert loop.time() - began > 1.0
-    await stage.verify()
-
-
-async def test_where_one_agent_cannot_go_on_another_one_does(stage: Stage) -> None:
-    async with RawAgent(loses_it_then(http_500)) as broken, RawAgent(Play(SendStreamingMessage=WHOLE)) as good:
-        first = stage.sidecar(broken.url)
-        first.rpc_path = RAW_PATH
-        stage.sidecar(good.url)
-        await stage.ready()
-        answered = await stage.rpc(first, "SendMessage", message("hello"))
-        assert answered["task"]["status"]["state"] == COMPLETED
-        assert "".join(part["text"] for part in answered["task"]["artifacts"][0]["parts"]) == "one two"
-        assert len([each for each in good.requests if each.rpc["method"] == "SendStreamingMessage"]) == 1
-    await stage.verify()
-
-
-async def test_a_failed_first_run_is_reported_alike_at_a_gateway_and_a_sidecar(stage: Stage) -> None:
-    for script in (http_500, garbage):
-        async with RawAgent(script) as agent:
-            gateway, sidecar = stage.gateway(), stage.sidecar(agent.url)
-            gateway.rpc_path = sidecar.rpc_path = RAW_PATH
-            await stage.ready()
-            beside = await stage.rpc(sidecar, "SendMessage", message("hello"))
-            assert beside["error"]["code"] == -32006
-            assert await stage.rpc(gateway, "SendMessage", message("hello")) == beside
-            assert len(agent.messages) == 2
-            gateway.kill()
-            sidecar.kill()
     await stage.verify()

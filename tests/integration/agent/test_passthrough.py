@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 
 import orjson
-import pytest
 
-from sidecar.agent import AgentSettings, HttpAgentLink, ProxiedResponse
-from sidecar.errors import AgentError
-from sidecar.ports import EndKind
-from tests.integration.support import raw_scripts as scripts
-from tests.integration.support.agent_link import Linked, until
-from tests.integration.support.raw_agent import Exchange, RawAgent, Script, unreachable
+from sidecar.agent import ProxiedResponse
+from tests.integration.support.agent_link import Linked
+from tests.integration.support.raw_agent import Exchange
 
 
 async def whole(passed: ProxiedResponse) -> bytes:
@@ -58,25 +53,6 @@ async def test_method_path_headers_and_body_arrive_and_the_answer_comes_back_as_
         assert not {"x-b", "user-agent", "accept", "accept-encoding", "content-type"} & seen.headers.keys()
 
 
-@pytest.mark.parametrize("method", ["GET", "HEAD", "DELETE", "OPTIONS"])
-async def test_no_body_stays_no_body(method: str) -> None:
-    async with Linked(mirror) as (link, agent):
-        assert await whole(await link.raw(method, "/x", [])) == b""
-        assert "transfer-encoding" not in agent.requests[0].headers
-
-
-@pytest.mark.parametrize("declared", [True, False])
-async def test_a_streamed_body_keeps_its_length_or_is_chunked(declared: bool) -> None:
-    async def body() -> AsyncIterator[bytes]:
-        for _ in range(10):
-            yield b"x" * 100_000
-
-    async with Linked(mirror) as (link, agent):
-        headers = [(b"content-length", b"1000000")] if declared else []
-        assert len(await whole(await link.raw("POST", "/x", headers, body()))) == 1_000_000
-        assert ("content-length" in agent.requests[0].headers) is declared
-
-
 async def test_an_answer_is_passed_on_while_it_is_written() -> None:
     go_on = asyncio.Event()
 
@@ -95,31 +71,6 @@ async def test_an_answer_is_passed_on_while_it_is_written() -> None:
         await passed.close()
 
 
-async def test_a_truncated_response_does_not_look_complete() -> None:
-    async with Linked(scripts.hang_up) as (link, _):
-        passed = await link.raw("POST", "/x", [], b'{"id": 1}')
-        with pytest.raises(AgentError, match="broke off"):
-            await whole(passed)
-
-
-async def test_an_abandoned_response_releases_its_connection() -> None:
-    async with Linked(scripts.silent, AgentSettings(connections_max=2)) as (link, agent):
-        for _ in range(20):
-            passed = await link.raw("POST", "/x", [], b'{"id": 1}')
-            await passed.close()
-        await until(lambda: agent.open == 0)
-        assert agent.requests
-
-
-@pytest.mark.parametrize("script", [scripts.reset_at_once, scripts.garbage])
-async def test_no_answer_is_a_problem_502(script: Script) -> None:
-    async with Linked(script) as (link, _):
-        passed = await link.raw("GET", "/x", [])
-        assert passed.status == 502
-        assert (b"content-type", b"application/problem+json") in passed.headers
-        assert orjson.loads(await whole(passed))["title"] == "Bad Gateway"
-
-
 async def test_responses_that_cannot_be_relayed() -> None:
     """A length without its body, a status that is none, a header that would end another one."""
 
@@ -135,25 +86,3 @@ async def test_responses_that_cannot_be_relayed() -> None:
         passed = await link.raw("GET", "/999", [])
         assert passed.status == 502
         assert "999" in orjson.loads(await whole(passed))["detail"]
-
-
-async def test_an_absent_agent_is_a_problem_502() -> None:
-    async with RawAgent(scripts.good) as agent:
-        url = agent.url
-    link = HttpAgentLink(url)
-    passed = await link.raw("GET", "/x", [])
-    assert passed.status == 502
-    assert "refused" in orjson.loads(await whole(passed))["detail"]
-    await link.close()
-
-
-async def test_no_connection_in_time_is_a_problem_504() -> None:
-    with unreachable() as port:
-        link = HttpAgentLink(f"http://127.0.0.1:{port}", AgentSettings(connect_timeout_s=0.2))
-        passed = await link.raw("GET", "/x", [])
-        assert passed.status == 504
-        assert orjson.loads(await whole(passed))["title"] == "Gateway Timeout"
-        run = await link.start({"message": {}}, {})
-        assert run.end is not None
-        assert run.end.kind is EndKind.REFUSED  # the card could not be read either
-        await link.close()

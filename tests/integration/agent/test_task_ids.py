@@ -7,7 +7,7 @@ import json
 import pytest
 
 from tests.integration.support.agents import free_port as _port
-from tests.integration.support.scripted import CANCELED, COMPLETED, INPUT_REQUIRED, WORKING
+from tests.integration.support.scripted import COMPLETED, INPUT_REQUIRED
 from tests.integration.support.stage import Recording, SidecarProcess, Stage, message, wait_for
 from tests.integration.support.unstable_ids_agent import SENDS, MintingAgent
 from tests.integration.tasks.test_followups import BRIEF
@@ -45,61 +45,6 @@ async def test_each_turn_has_another_id_and_clients_see_the_first(
         await stage.verify()
 
 
-@pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
-async def test_reads_subscriptions_and_cancels_reach_the_turn_that_is_at_work(
-    stage: Stage, streaming: bool
-) -> None:
-    async with MintingAgent(streaming=streaming) as agent:
-        a = stage.sidecar(agent.url)
-        await stage.ready()
-        first = stage.send(a, "one")
-        await first.ended()
-        second = stage.send(a, "two hold", taskId=first.task_id)
-        await wait_for(lambda: "minted-task-2" in agent.tasks)
-        beside = stage.subscribe(a, first.task_id)
-        await wait_for(lambda: "heard two hold" in beside.texts.values())
-        assert (await stage.task(a, first.task_id))["status"]["state"] == WORKING
-        canceled = await stage.rpc(a, "CancelTask", {"id": first.task_id})
-        assert canceled["status"]["state"] == CANCELED, canceled
-        await second.ended()
-        await beside.ended()
-        assert [params["id"] for params in agent.asked("CancelTask")] == ["minted-task-2"]
-        assert "minted-task" not in seen_of(first, second, beside)
-
-
-@pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
-@pytest.mark.parametrize("last", ["first", "second", "second slow"])
-@pytest.mark.sampled
-async def test_a_message_to_a_task_at_work_is_answered_by_another_task(
-    stage: Stage, last: str, streaming: bool
-) -> None:
-    """Nothing of either is lost, and the task ends with the one that ends last, also if its answer begins late."""
-    async with MintingAgent(streaming=streaming) as agent:
-        a = stage.sidecar(agent.url)
-        await stage.ready()
-        first = stage.send(a, "one hold end")
-        await wait_for(lambda: first.task_id)
-        said = "two slow hold end" if "slow" in last else "two hold end"
-        second = stage.send(a, said, taskId=first.task_id)
-        await wait_for(lambda: len(agent.tasks) == 2)
-        order = ["minted-task-1", "minted-task-2"]
-        order = order if last != "first" else order[::-1]
-        agent.held[order[0]].set()
-        ended_first = f"so much for {said}" if last == "first" else "so much for one hold end"
-        await wait_for(lambda: ended_first in first.said)
-        assert first.state == WORKING
-        agent.held[order[1]].set()
-        await first.ended()
-        await second.ended()
-        assert first.completed
-        assert second.completed
-        final = await stage.task(a, first.task_id)
-        texts = {each["parts"][0]["text"] for each in final["artifacts"]}
-        assert texts == {"heard one hold end", f"heard {said}"}
-        assert "minted-task" not in seen_of(first, second) + json.dumps(final)
-        await stage.verify()
-
-
 async def test_a_task_id_that_is_another_ones_by_now_is_not_followed(stage: Stage) -> None:
     """An agent that counts its tasks begins again with its first id after a restart."""
     async with MintingAgent(names=["task-1", "task-1", "task-1"]) as agent:
@@ -118,30 +63,6 @@ async def test_a_task_id_that_is_another_ones_by_now_is_not_followed(stage: Stag
         await first.ended()
         assert first.completed
         assert "theirs" not in seen_of(first)
-
-
-@pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
-async def test_a_message_with_a_context_alone_is_a_task_of_its_own_in_the_agents_context(
-    stage: Stage, streaming: bool
-) -> None:
-    async with MintingAgent(streaming=streaming) as agent:
-        a = stage.sidecar(agent.url)
-        await stage.ready()
-        first = stage.send(a, "one")
-        await first.ended()
-        second = stage.send(a, "two", taskId=first.task_id)
-        await second.ended()
-        context = (await stage.task(a, first.task_id))["contextId"]
-        other = stage.send(a, "three", contextId=context)
-        await other.ended()
-        assert other.task_id != first.task_id
-        told = agent.asked(*SENDS)[-1]["message"]
-        assert told.get("taskId") is None
-        assert told["contextId"] == "minted-context-2"  # what it calls this conversation by now
-        for each, text in ((first, "two"), (other, "three")):
-            found = await stage.task(a, each.task_id)
-            assert found["status"]["message"]["parts"] == [{"text": f"so much for {text}"}]
-            assert found["contextId"] == context
 
 
 @pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])

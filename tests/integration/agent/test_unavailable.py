@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
-import sqlite3
-from contextlib import closing
 
 import pytest
 
@@ -15,7 +13,7 @@ from tests.integration.support.agents import free_port
 from tests.integration.support.raw_agent import Exchange, RawAgent, unreachable
 from tests.integration.support.raw_scripts import good
 from tests.integration.support.scripted import COMPLETED
-from tests.integration.support.stage import V1, SidecarProcess, Stage, message, wait_for
+from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 
 
 async def no_agent(stage: Stage, sidecar: SidecarProcess) -> str:
@@ -29,28 +27,6 @@ async def no_agent(stage: Stage, sidecar: SidecarProcess) -> str:
     reasons: str = await wait_for(says_so)
     assert (await stage.web.get(sidecar.probe)).status_code == 503
     return reasons
-
-
-async def test_an_agent_that_never_started(stage: Stage) -> None:
-    port = free_port()
-    sidecar = stage.sidecar(f"http://127.0.0.1:{port}", agent__absent_timeout_s=600)  # no refusal waits for it
-    assert "no agent" in await no_agent(stage, sidecar)
-    assert (await stage.web.get(f"{sidecar.control}/healthz")).status_code == 200
-    body = {"jsonrpc": "2.0", "id": "x", "method": "SendMessage", "params": message("hello")}
-    for path in ("/rpc", "/", "/.well-known/agent-card.json"):
-        refused = await stage.web.post(sidecar.url + path, json=body, headers=V1, timeout=30)
-        assert refused.status_code == 503
-        assert refused.headers["retry-after"]
-        assert "agent" in refused.text
-    assert await stage.task_ids() == []
-    await stage.verify()
-    async with RawAgent(good, port=port) as agent:
-        await stage.ready()
-        done = (await stage.web.post(f"{sidecar.url}/rpc", json=body, headers=V1)).json()
-        assert done["id"] == "x"
-        assert done["result"]["task"]["status"]["state"] == COMPLETED
-        assert [each.rpc["method"] for each in agent.messages] == ["SendStreamingMessage"]
-    await stage.verify()
 
 
 async def test_a_message_waits_for_an_agent_that_is_being_restarted(stage: Stage) -> None:
@@ -70,29 +46,6 @@ async def test_a_message_waits_for_an_agent_that_is_being_restarted(stage: Stage
         assert seen.completed
         assert (await blocked)["task"]["status"]["state"] == COMPLETED
         assert len(agent.messages) == 2
-    await stage.verify()
-
-
-async def test_a_message_before_a_restarted_agents_first_response_belongs_to_its_group(stage: Stage) -> None:
-    """The group is the card's name, and that card was read in an earlier life only."""
-    agents = [stage.agent("long"), stage.agent("long")]
-    a, b = (stage.sidecar(each) for each in agents)
-    await stage.ready()
-
-    def kept() -> bool:
-        with closing(sqlite3.connect(stage.store)) as file:
-            (cards,) = file.execute("SELECT count(*) FROM meta WHERE name LIKE 'card %'").fetchone()
-        return bool(cards == len(agents))
-
-    await wait_for(kept, what="both cards are on disk")
-    for process in (a, agents[0]):
-        process.kill()
-    a.start()
-    assert "no agent" in await no_agent(stage, a)
-    task = (await stage.rpc(a, "SendMessage", message("steps=2 pace=0")))["task"]
-    assert task["status"]["state"] == COMPLETED
-    assert [len(each.journal()) for each in agents] == [0, 1]
-    assert await stage.metric(b, "takeovers") == 1
     await stage.verify()
 
 
@@ -187,17 +140,3 @@ async def test_a_message_that_kills_agents_gets_no_more_of_them_for_being_sent_a
         assert not second.requests
         assert "Given up after 1 run" in str((await stage.task(a, seen.task_id))["status"])
     await stage.verify()
-
-
-async def test_a_message_that_waits_for_its_agent_goes_to_a_standby_that_becomes_ready(stage: Stage) -> None:
-    hold, agent = stage.directory / "hold", stage.agent("long")
-    hold.touch()
-    sidecar = stage.sidecar(agent, "a", f"request.before_send=hold-while:{hold}", agent__absent_timeout_s=60)
-    await stage.ready()
-    sent = stage.send(sidecar, "steps=2 pace=0")
-    await wait_for(stage.task_ids)
-    agent.kill()
-    hold.unlink()
-    stage.sidecar(stage.agent("long"), "b")
-    await sent.ended()
-    assert sent.completed

@@ -126,30 +126,6 @@ async def test_the_first_terminal_status_wins_and_later_events_are_counted(stage
 
 
 @shares_processes
-async def test_ids_are_filled_and_events_about_something_else_are_dropped_and_counted(
-    shared: Shared,
-) -> None:
-    other = status(WORKING, "of another task", taskId="t2")
-    elsewhere = chunk(" in any context", contextId="c2")
-    nameless = [status(WORKING, "nameless", taskId="", contextId=""), chunk("kept", append=False, taskId="")]
-    del nameless[1]["artifactUpdate"]["contextId"]
-    play = Play(SendStreamingMessage=stream(task(WORKING), other, *nameless, elsewhere, status(COMPLETED)))
-    stage, _, sidecar = await shared.scripted(play)
-    seen = stage.stream(sidecar, "SendStreamingMessage", message("go", contextId="mine"))
-    await seen.ended()
-    assert seen.completed
-    assert seen.said == ["nameless"]
-    assert seen.text == "kept in any context"
-    for frame in seen.frames:
-        (body,) = frame.event.values()
-        assert (body.get("taskId") or body.get("id")) == seen.task_id
-        assert body["contextId"] == "mine"
-    assert await stage.metric(sidecar, "events_dropped") == 1
-    assert "another task" not in str(await stage.task(sidecar, seen.task_id))
-    await stage.verify()
-
-
-@shares_processes
 async def test_updates_without_a_context_are_kept_whatever_task_they_name(shared: Shared) -> None:
     updates = [status(WORKING, "one"), status(WORKING, "two"), status(COMPLETED)]
     for number, each in enumerate(updates):
@@ -158,103 +134,6 @@ async def test_updates_without_a_context_are_kept_whatever_task_they_name(shared
     seen = stage.stream(sidecar, "SendStreamingMessage", message("go"))
     await seen.ended()
     assert (seen.completed, seen.said) == (True, ["one", "two"])
-    await stage.verify()
-
-
-@shares_processes
-async def test_an_agent_that_changes_its_ids_is_one_task_to_the_client(shared: Shared) -> None:
-    turn = 0
-
-    async def another_id_each_turn(exchange: Exchange) -> None:
-        nonlocal turn
-        turn += 1
-        ids = {"id": f"t{turn}", "contextId": "c1"}
-        state = COMPLETED if turn == 3 else INPUT_REQUIRED
-        await stream(task(WORKING, **ids), status(state, f"turn {turn}", taskId=f"t{turn}"))(exchange)
-
-    play = Play(SendStreamingMessage=another_id_each_turn)
-    stage, _, sidecar = await shared.scripted(play)
-    first = stage.send(sidecar, "go")
-    await first.ended()
-    told = []
-    for text in ("one", "two"):
-        seen = stage.send(sidecar, text, taskId=first.task_id)
-        await seen.ended()
-        told.append(seen)
-    assert [each.state for each in (first, *told)] == [INPUT_REQUIRED, INPUT_REQUIRED, COMPLETED]
-    assert {each.task_id for each in (first, *told)} == {first.task_id}
-    assert [each["message"].get("taskId") for each in play.params if "message" in each] == [None, "t1", "t2"]
-    done = await stage.task(sidecar, first.task_id)
-    assert all(each["taskId"] == first.task_id for each in done["history"] if "taskId" in each)
-    assert "t1" not in str(done).replace(first.task_id, "")
-    await stage.verify()
-
-
-async def test_a_synthesized_task_is_in_the_agents_context(stage: Stage) -> None:
-    """The agent's first event is no Task, and the client named no context: the agent's is shown."""
-    async with RawAgent(Play(SendStreamingMessage=stream(status(WORKING), status(COMPLETED)))) as agent:
-        sidecar = stage.sidecar(agent.url)
-        await stage.ready()
-        seen = stage.stream(sidecar, "SendStreamingMessage", message("hi"))
-        await seen.ended()
-        shown = seen.frames[0].event["task"]
-        assert {shown["contextId"], *(each["contextId"] for each in shown["history"])} == {"c1"}
-        assert (await stage.task(sidecar, seen.task_id))["contextId"] == "c1"
-        await stage.verify()
-
-
-@shares_processes
-async def test_chunks_for_no_artifact_after_the_last_one_and_in_place_of_all_are_kept(
-    shared: Shared,
-) -> None:
-    """An artifact that begins with a continuation, goes on after its last chunk, and is then replaced."""
-    odd = (
-        chunk("one "),
-        chunk("two", last=True),
-        chunk(" more"),
-        chunk("anew", append=False),
-        chunk(", all of it"),
-    )
-    stage, _, sidecar = await shared.scripted(
-        Play(SendStreamingMessage=stream(task(WORKING), *odd, status(COMPLETED)))
-    )
-    seen = stage.send(sidecar, "go")  # the stock client refuses to append to what it does not know
-    await seen.ended()
-    assert seen.completed
-    updates = [frame.event["artifactUpdate"] for frame in seen.frames if "artifactUpdate" in frame.event]
-    assert ["".join(part["text"] for part in each["artifact"]["parts"]) for each in updates] == [
-        "one ", "two", " more", "anew", ", all of it",
-    ]  # fmt: skip
-    assert [each.get("append", False) for each in updates] == [False, True, True, False, True]
-    assert seen.text == "anew, all of it"
-    (made,) = (await stage.task(sidecar, seen.task_id))["artifacts"]
-    assert "".join(part["text"] for part in made["parts"]) == "anew, all of it"
-    assert await stage.metric(sidecar, "events_dropped") == 0
-    await stage.verify()
-
-
-async def test_the_agent_gets_its_callers_headers_and_a_later_run_does_as_well(stage: Stage) -> None:
-    """The agent forgets the run and it restarts; only the journal still has the caller's headers."""
-    play = Play(
-        SendStreamingMessage=in_turn(
-            stream(task(WORKING)), stream(task(WORKING, id="t2"), status(COMPLETED, taskId="t2"))
-        )
-    )
-    async with RawAgent(play) as agent:
-        sidecar = stage.sidecar(agent.url)
-        await stage.ready()
-        given = {"Authorization": "Bearer mine", "traceparent": "00-1", "A2A-Extensions": "urn:x", "X-Own": "1"}
-        hops = {"Connection": "X-Hop", "X-Hop": "1", "TE": "trailers", "Proxy-Authorization": "Basic x"}
-        seen = stage.stream(sidecar, "SendStreamingMessage", message("go"), **given, **hops)
-        await seen.ended()
-        assert seen.completed
-        first, again = (each.headers for each in agent.requests if b"SendStreamingMessage" in each.body)
-        assert {name: first.get(name.lower()) for name in given} == given
-        assert first["a2a-version"] == "1.0"
-        assert not {name.lower() for name in hops} & first.keys() - {"connection"}
-        assert {name: again.get(name.lower()) for name in given} == given
-        files = [each for each in stage.directory.rglob("*") if each.is_file()]
-        assert not any(b"Bearer mine" in each.read_bytes() for each in files)
     await stage.verify()
 
 

@@ -7,7 +7,6 @@ With ``model``, that URL is first asked with the results so far, and orders the 
 import asyncio
 import itertools
 import json
-import multiprocessing
 import os
 import pty
 import shlex
@@ -176,13 +175,6 @@ def pooled(port, _cwd, way):
 
     KEPT[way] = KEPT.get(way) or __import__(way).new_event_loop()
     return KEPT[way].run_until_complete(use())
-
-
-def spawned(steps, cwd):
-    """Takes some steps in a new Python process."""
-    (child := multiprocessing.get_context("spawn").Process(target=work, args=(json.dumps(steps), cwd))).start()
-    child.join()
-    return [child.exitcode]
 
 
 def kept(program, _cwd, line):

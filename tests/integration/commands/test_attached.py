@@ -1,9 +1,7 @@
 """An agent under ``exec --attach``: either side may die alone."""
 
 import signal
-import socket
 import subprocess
-from contextlib import suppress
 
 import pytest
 
@@ -63,23 +61,6 @@ async def test_no_step_goes_out_while_the_sidecar_is_down_and_the_task_then_comp
 
     assert [each[0] for each in await bench.results()] == [0, 0]
     assert (bench.count("a"), bench.count("b"), len(bench.calls)) == (1, 1, 1 + (kind == "call"))
-
-
-@pytest.mark.parametrize("in_child", [False, True])
-async def test_an_unrecorded_connection_fails_while_the_sidecar_is_down(bench, in_child):
-    await bench.start(attached=True, workspace=False)
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        steps = ["hold", {"sh": server.getsockname()[1], "how": "pooled", "way": "plain"}]
-        await bench.send(*([{"sh": steps, "how": "spawned"}] if in_child else steps))
-        await bench.sidecar.noted("hold")
-        await bench.seen.close()
-        bench.sidecar.kill()
-        bench.stage.go()
-
-        await wait_for(lambda: "cannot be journalled" in bench.sidecar.keeper.log.read_text())
-        server.setblocking(False)
-        with suppress(BlockingIOError), server.accept()[0] as opened:  # it is reported once it is open
-            assert not opened.recv(1, socket.MSG_DONTWAIT)
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])

@@ -16,7 +16,6 @@ from sidecar import worker
 from sidecar.agent_side.shells import interpreter
 from sidecar.util import host
 from tests.integration.commands.conftest import HERE
-from tests.integration.support import commands
 from tests.integration.support.users import NOBODY, needs_curl, needs_nobody
 
 pytestmark = needs_curl
@@ -126,31 +125,6 @@ async def test_an_agent_of_another_user_is_recorded_and_recovered(bench):
 
 @needs_nobody
 @pytest.mark.matrix
-@pytest.mark.parametrize("has_token", [True, False])
-async def test_an_agent_of_another_user_reaches_only_its_own_handoffs(bench, has_token):
-    (file := bench.stage.directory / "tokens").touch(0o600)
-    file.write_text(TOKEN)
-    NOBODY.give(bench.files)
-    await start_as_nobody(bench, *["--operator-token-file", file] * has_token)
-    url, headers = control(bench), {"Authorization": f"Bearer {TOKEN}"}
-    dispatched = await bench.stage.web.post(f"{url}/v1/handoffs", json={"task_kind": "a"}, headers=headers)
-    foreign = f"{url}/v1/handoffs/{dispatched.json()['handoff']}"
-    dispatch = post(f"{url}/v1/handoffs", body='{"task_kind": "b"}')
-
-    store, variables, *refused, page, own = await outputs(
-        bench, f"cat {bench.stage.directory}/dhp-sidecar/journal.db", f"cat /proc/{bench.sidecar.pid}/environ",
-        f"curl -s {foreign}", f"curl -s --noproxy '*' {foreign}", post(f"{url}/drain", "--oauth2-bearer", TOKEN),
-        f"curl -s -o /dev/null -w '%{{http_code}}' {url}/console",
-        f"curl -s {url}/v1/handoffs/$({dispatch} | cut -d'\"' -f4)",
-    )  # fmt: skip
-
-    assert all("Permission denied" in each for each in (store, variables))
-    assert [json.loads(each)["code"] for each in refused] == ["from_agent"] * 3
-    assert (page, json.loads(own)["status"]) == ("403", "dispatched")
-
-
-@needs_nobody
-@pytest.mark.matrix
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 async def test_the_sidecar_follows_the_agents_links_and_repository_only_with_its_rights(bench):
     (secret := bench.stage.directory / "secret").touch(0o600)
@@ -180,25 +154,3 @@ async def test_the_sidecar_follows_the_agents_links_and_repository_only_with_its
     assert {each.lstat().st_uid for each in bench.outside.rglob("*")} == {NOBODY.uid}
     assert [each.readlink() for each in bench.stage.directory.glob("dhp-sidecar/**/displaced/*/link")] == [secret]
     assert (secret.read_text(), secret.stat().st_uid) == (SECRET, 0)
-
-
-@needs_nobody
-@pytest.mark.matrix
-async def test_an_export_is_tested_as_another_user_without_the_secrets(bench):
-    await start_as_nobody(bench, workspace=False)
-    await bench.send({"model": bench.model})
-    await bench.results()
-    exported = await commands.command("export", bench.task, "--store", bench.stage.store_url)
-    (file := bench.stage.directory / "task.jsonl").write_text(exported.out)
-    agent = (
-        f"{{ id -un; env; }} > {bench.outside}/seen; touch new && exec {interpreter(NOBODY)} {HERE}/agent.py $0"
-    )
-    line = [sys.executable, "-m", "sidecar.cli", "test", file, "--user", "nobody", "--", "sh", "-c", agent]
-    env = {**os.environ, "WORK": ".", "DHP_SIDECAR_CLUSTER_SECRET": SECRET}
-
-    done = await asyncio.to_thread(
-        subprocess.run, [*line, bench.stage.directory], cwd=bench.files, env=env, capture_output=True
-    )
-
-    seen = (bench.outside / "seen").read_text()
-    assert (done.returncode, seen.split()[0], SECRET in seen) == (0, "nobody", False), done

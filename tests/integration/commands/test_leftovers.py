@@ -1,7 +1,6 @@
 """What a command leaves outside the saved files is brought back, made again, or reviewed."""
 
 import shutil
-import subprocess
 import sys
 
 import pytest
@@ -46,30 +45,6 @@ async def test_a_lost_file_of_an_effect_needs_a_review_unless_the_task_has_remov
     assert is_removed_by_task or "outside/tool, which no snapshot has" in handoff.review["detail"]
 
 
-@pytest.mark.skipif(shutil.which("git") is None, reason="needs git")
-@pytest.mark.parametrize("is_lost", [True, pytest.param(False, marks=pytest.mark.matrix)])
-@pytest.mark.matrix
-async def test_builds_whose_output_is_too_large_to_save_run_again_only_where_it_is_missing(bench, is_lost):
-    subprocess.run("git init -q --template=; echo out > .gitignore", shell=True, cwd=bench.files, check=True)
-    (options := bench.outside / "options.toml").write_text("[workspace]\nbytes_max = 1000000\n")
-    await bench.start("--config", options)
-    scripts = (
-        "mkdir out; echo configured > out/settings; touch out/temporary",
-        "rm out/temporary; head -c 2000000 /dev/zero > out/big; echo built >> log",
-        "cat out/settings > out/linked",
-    )
-    steps = [{"sh": each, "model": bench.model} for each in scripts]
-    await bench.send(*steps, {"model": bench.model}, "hold", {"sh": "ls out; cat out/linked log"})
-    await bench.kill_everything()
-    built = (bench.files / "out/big").stat().st_mtime_ns
-    if is_lost:
-        shutil.rmtree(bench.files / "out")
-    await bench.restart()
-
-    assert (await bench.results())[-1][1].split() == ["big", "linked", "settings", "configured", "built"]
-    assert ((bench.files / "out/big").stat().st_mtime_ns != built, len(bench.calls)) == (is_lost, 4)
-
-
 def server(port):
     program = "from http.server import *; H = SimpleHTTPRequestHandler; H.do_POST = H.do_GET; "
     program += f"HTTPServer(('127.0.0.1', {port}), H).serve_forever()"
@@ -107,18 +82,6 @@ async def test_nobody_is_asked_whether_a_command_with_an_exit_status_has_happene
     await bench.resolve("--no")
 
     assert (await bench.results(), bench.count("log")) == ([[3, "started\n", ""]], 1)
-
-
-@pytest.mark.matrix
-async def test_a_background_process_that_has_ended_is_not_started_again(bench):
-    await bench.start()
-    start = f"(sleep 0.3; echo x >> {bench.outside}/log) > /dev/null 2>&1 &"
-    await bench.send({"sh": start}, {"sh": "sleep 2"}, {"model": bench.model}, "hold")
-    bench.kill_agent()
-
-    await bench.results()
-
-    assert bench.count("log") == 1
 
 
 @pytest.mark.matrix

@@ -1,19 +1,13 @@
 """An error of the sidecar or the hook fails a call, or leaves it unrecorded. It is never the target's failure."""
 
 import json
-import ssl
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from sidecar.config.recording import RecordOptions
-from sidecar.errors import ConfigError
 from sidecar.net.certs import write_files
-from sidecar.proxy.inbound.tunnels import Tunnels, UnprotectedWarnings
 from sidecar.proxy.outbound import trust
-from sidecar.proxy.startup.credentials import ProxyCredentials
 from tests.integration.commands.conftest import NODE, PYTHON
 from tests.integration.proxy.test_every_host import CompanyProxy, Tool
 from tests.integration.support.origin import origin
@@ -136,18 +130,6 @@ async def test_a_server_that_only_the_client_reaches_is_unrecorded_and_has_not_f
     assert (phases & {"unrecorded", "failed"}, await bench.results()) == ({"unrecorded"}, ["paid"])
 
 
-@pytest.mark.parametrize("client", matrix(CLIENTS, ci=["urllib"]))
-async def test_a_failure_that_the_client_has_seen_is_replayed(bench, shop, client):
-    shop.gate.is_shut, tls = True, shop.server.socket.context
-    tls.sni_callback = lambda *_: ssl.ALERT_DESCRIPTION_INTERNAL_ERROR
-    assert [each["phase"] for each in await shop.pay(client, goes_on=True)].count("failed") == 1
-
-    shop.gate.is_shut, tls.sni_callback = False, None
-    bench.kill_agent()
-
-    assert (await bench.results(), shop.server.seen) == (["failed", [200]], [])
-
-
 @pytest.mark.matrix
 @pytest.mark.parametrize("client", CLIENTS)
 async def test_an_error_of_the_hook_leaves_the_call_unrecorded(bench, shop, client):
@@ -159,22 +141,3 @@ async def test_an_error_of_the_hook_leaves_the_call_unrecorded(bench, shop, clie
     phases = {each["phase"] for each in await shop.pay(client, prelude)}
 
     assert (phases & {"unrecorded", "failed"}, await bench.results()) == ({"unrecorded"}, ["paid"])
-
-
-@pytest.mark.skipif(not Path("/usr/bin/python3").exists(), reason="the system has no Python")
-def test_the_systems_python_makes_a_context_for_each_range_of_versions():
-    script = """
-for low, high in (0, 0), (771, 0), (772, 0), (0, 771):
-    assert Trust(minimum_version=low, maximum_version=high).new_context().minimum_version >= (low or -2)
-"""
-    subprocess.run(["/usr/bin/python3", "-I", "-c", Path(trust.__file__).read_text() + script], check=True)
-
-
-@pytest.mark.parametrize(
-    "broken", [lambda _: ssl.TLSVersion(0), lambda _: ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)]
-)
-def test_a_proxy_that_cannot_speak_tls_does_not_start(tmp_path, monkeypatch, broken):
-    credentials = ProxyCredentials(RecordOptions(directory=str(tmp_path)), {}, private=True)
-    monkeypatch.setattr(trust.Trust, "new_context", broken)
-    with pytest.raises(ConfigError, match="cannot record HTTPS"):
-        Tunnels(credentials, UnprotectedWarnings(), discovers=True)

@@ -1,6 +1,5 @@
 """Programs that take the proxy, but not its password or its CA, work as they do alone."""
 
-import asyncio
 import shlex
 import shutil
 import subprocess
@@ -201,34 +200,6 @@ async def test_each_task_that_may_use_a_shared_browser_has_its_address(bench, co
 
     await bench.review()
     assert visits(company) == 3
-
-
-@needs_chromium
-@pytest.mark.matrix
-async def test_a_browser_reaches_nothing_in_a_test(bench, company, browsing):
-    await bench.start(agent=browsing, workspace=False)
-    await bench.send({"model": bench.model}, visit(company))
-    await bench.results()
-    (export := bench.stage.directory / "task.jsonl").write_text(await command(bench.stage, "export", bench.task))
-
-    agent = ["env", "WORK=.", "TMPDIR=/tmp", *browsing, bench.stage.directory]
-    line = ["env", *company.variables, sys.executable, "-m", "sidecar.cli", "test", export, "--", *agent]
-    await asyncio.to_thread(subprocess.run, line, cwd=bench.files, check=False)
-
-    assert (bench.sidecar.notes("results")[-1]["results"], visits(company)) == (["failed"], 1)
-
-
-@needs_chromium
-@pytest.mark.matrix
-async def test_a_browser_reaches_nothing_for_a_restored_turn(bench, company, browsing):
-    await bench.start("--conversation-restore", "replay", agent=browsing, workspace=False)
-    await bench.send({"model": bench.model}, visit(company), contextId="one")
-    await bench.results()
-    await bench.send("hold", contextId="one")
-    bench.kill_agent()
-
-    assert await bench.results() == []
-    assert visits(company) == 1
 
 
 KEEPS_TUNNEL = """

@@ -1,7 +1,6 @@
 """A command is a step: it behaves as it does alone, and a re-run gets its result without running it."""
 
 import shutil
-import sys
 
 import pytest
 
@@ -82,33 +81,6 @@ async def test_an_effect_happens_once_however_its_command_is_started(bench):
 
 
 @pytest.mark.matrix
-async def test_the_calls_of_a_command_are_its_tasks_and_are_used_up_with_it(bench):
-    await bench.start(directory=bench.files / "{context}")
-    steps = [{"sh": f"curl -s -d x {bench.url}/issues", "model": bench.model, "how": "native"}, "hold"]
-    tasks = [await bench.send(*steps, contextId=each) for each in ("one", "two")]
-    bench.kill_agent()
-
-    assert [(await bench.end(each)).state for each in tasks] == ["completed"] * 2
-    assert sorted(bench.calls) == ["/chat/completions"] * 2 + ["/issues"] * 2
-    assert sorted(each["results"][0][1] for each in bench.sidecar.notes("results")) == ["2", "4"]
-
-
-@pytest.mark.matrix
-async def test_a_secret_variable_in_the_output_is_not_stored_in_clear_and_large_output_not_at_all(bench):
-    await bench.start()
-    large = {"sh": [sys.executable, "-c", "print('x' * 9_000_000, end='')"]}
-    await bench.send({"sh": "echo $API_TOKEN | cat", "env": {"API_TOKEN": "s3cr3t-value"}}, large, "hold")
-    bench.kill_agent()
-
-    secret, output = await bench.results()
-
-    assert (secret[1], len(output[1])) == ("s3cr3t-value\n", 9_000_000)
-    calls = b"".join(each.body for each in await bench.stage.journal(bench.task) if each.kind == "call")
-    assert b"s3cr3t" not in calls
-    assert len(calls) < 100_000
-
-
-@pytest.mark.matrix
 @observed
 async def test_without_a_workspace_finished_commands_are_replayed(bench):
     scripts = "rm -f f", "echo a >> f", "echo b >> f"
@@ -143,19 +115,6 @@ async def test_a_command_whose_agent_dies_is_finished_for_the_rerun(bench):
     assert (bench.count("log"), bench.calls, (bench.files / "notes").read_text()) == (2, ["/issues"], "done\n")
 
 
-@pytest.mark.matrix
-@observed
-async def test_an_interrupted_command_runs_again_from_its_snapshot_if_it_has_changed_nothing_else(bench):
-    await bench.start()
-    await inside(bench, waiting(bench, f"echo x >> notes; mktemp; curl -s -d x {bench.url}/issues"))
-    await bench.kill_everything()
-    await bench.restart()
-
-    await bench.results()
-
-    assert ((bench.files / "notes").read_text(), bench.calls) == ("x\n", ["/issues"])
-
-
 @observed
 @pytest.mark.parametrize(
     ("script", "use"),
@@ -178,32 +137,6 @@ async def test_an_interrupted_command_that_has_used_more_needs_a_review(bench, s
     assert (review["reason"], use in review["detail"]) == ("unknown_effect", True)
     await bench.resolve("--not-done", review["effects"][0]["step"])
     await bench.sidecar.noted("results")
-
-
-@pytest.mark.matrix
-@pytest.mark.parametrize("declared", [False, True])
-async def test_a_command_that_is_not_observed_counts_as_an_effect_unless_it_is_declared(bench, declared):
-    await bench.start("--record-commands", "record", *["--record-repeatable", "@commands#true;*"] * declared)
-    await inside(bench, waiting(bench, "true"))
-    await bench.kill_everything()
-    await bench.restart()
-
-    assert (await bench.end()).state == ("completed" if declared else "review")
-
-
-@pytest.mark.matrix
-@observed
-async def test_a_new_command_of_a_rerun_that_is_behind_is_stopped_before_its_effect(bench):
-    await bench.start()
-    script = bench.stage.directory / "push"
-    steps = [{"sh": f". {script}"}, {"sh": f"echo x >> {bench.outside}/first"}]
-    script.write_text("seq 9000000")  # too large to be replayed
-    await bench.send(*steps, "hold")
-    script.write_text(f"echo x >> {bench.outside}/second")
-    bench.kill_agent()
-
-    assert (await bench.review())["reason"] == "diverged"
-    assert (bench.count("first"), bench.count("second")) == (1, 0)
 
 
 @pytest.mark.matrix

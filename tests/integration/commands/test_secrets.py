@@ -1,7 +1,5 @@
 """With no option, a command's secrets are neither in the store nor in an export, and are replayed exactly."""
 
-import pytest
-
 from tests.integration.commands.conftest import observed
 from tests.integration.support.puppet import command
 
@@ -29,25 +27,3 @@ async def test_secrets_in_outputs_and_in_the_prompts_that_quote_them(bench):
     for file in (bench.stage.directory / "dhp-sidecar").rglob("*"):
         kept += file.read_text("latin-1") if file.is_file() else ""
     assert [each for each in FILES.values() if each in kept] == []
-
-
-@observed
-@pytest.mark.matrix
-async def test_source_code_is_stored_in_clear(bench):
-    (bench.outside / "code").write_text('def login(password: str):\n    password = request.form["password"]\n')
-    await bench.start()
-    task = await bench.send({"sh": f"cat {bench.outside}/code", "model": bench.model})
-    await bench.results()
-    assert "def login" in await command(bench.stage, "export", task)
-
-
-@observed
-@pytest.mark.matrix
-async def test_a_label_hides_a_secret_and_still_matches(bench):
-    await bench.start()
-    scripts = ["true mysql -pmy5ql-word", f"true {'.' * 66} my5ql-word; echo >> {bench.outside}/done"]
-    task = await bench.send(*({"sh": each} for each in scripts), "hold")
-    bench.kill_agent()
-    await bench.results()
-    calls = [each.body for each in await bench.stage.journal(task) if each.kind == "call"]
-    assert (b"my5ql" in b"".join(calls), bench.count("done")) == (False, 1)

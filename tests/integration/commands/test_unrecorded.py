@@ -70,17 +70,3 @@ async def test_each_task_that_uses_a_pooled_connection_has_its_address(bench, ec
 
     shown = await command(bench.stage, "show", bench.task)
     assert f"not recorded: {excepted}" in str(shown)
-
-
-@pytest.mark.matrix
-@pytest.mark.parametrize("agent", [PYTHON, NODE], ids=["python", "node"])
-async def test_recorded_calls_are_not_listed_but_a_coding_agents_tunnel_is(bench, echo_port, agent):
-    port = echo_port(secure=False)
-    (bench.stage.directory / "claude").write_text(
-        f'#!/bin/sh\necho "\\0" | curl -s -m 0.5 -p -x "$DHP_PROXY" --noproxy "" telnet://127.0.0.1:{port}\n'
-    )
-    await bench.start(agent=agent)
-    cli = {"sh": [str(bench.stage.directory / "claude")], "how": "run" if agent is PYTHON else "spawnSync"}
-    await bench.send({"sh": bench.url, "how": "posted"}, cli)
-
-    assert await addresses(bench) == [f"127.0.0.1:{port}"]

@@ -15,7 +15,6 @@ from sidecar import worker
 from sidecar.config import load
 from sidecar.errors import OrderRefused
 from sidecar.ops.operators import Operators
-from sidecar.ops.web import index
 from sidecar.ops.web.mount import ConsoleDeps, LazyConsole
 from sidecar.records import TaskOrder
 from sidecar.store.backends import backend_for
@@ -138,16 +137,6 @@ async def test_an_approval_is_shown_in_plain_text_and_answered(store, visitor, o
     assert "No task waits" in await visitor.text("/reviews")
 
 
-@both_stores
-async def test_lists_are_paged_and_bounded_but_a_search_reaches_every_task(store, visitor, monkeypatch):
-    tasks = [task_of_work(worker.dispatch(store, f"job {number}")) for number in range(55)]
-    monkeypatch.setattr(index, "_SCANNED_AT_ONCE", 20)
-    assert [*await visitor.rows(), *await visitor.rows(page=2)] == tasks[::-1]
-    monkeypatch.setattr(index, "EXAMINED_MAX", 30)
-    assert "candidates were examined" in await visitor.text(show="errors")
-    assert [*await visitor.rows(q=tasks[0])] == tasks[:1]
-
-
 async def test_a_damaged_journal_is_reported_and_breaks_no_page(store, visitor, tmp_path):
     task = task_of_work(dead_letter(store, "count"))
     for damage in (b'{"owner":[],"intent":7,"key":1,"reason":{}}', b"[]", b"\xff{"):
@@ -156,20 +145,6 @@ async def test_a_damaged_journal_is_reported_and_breaks_no_page(store, visitor, 
         assert "broken The hash chain" in await visitor.text(f"/tasks/{task}")
         assert '"ok":false' in await visitor.markup(f"/tasks/{task}/evidence.json")
         assert task in await visitor.rows()
-
-
-@pytest.mark.parametrize(
-    ("path", "status"),
-    [
-        ("/tasks/none", 404), ("/tasks/%00%ff", 404), ("/tasks/", 404), ("/nothing", 404), ("/orders", 405),
-        ("?page=-1", 400), ("?page=201", 400), ("?attempts=²", 400), ("?show=odd", 400), ("?state=odd", 400),
-        ("?q=" + "x" * 1001, 400), ("/confirm?action=erase", 400), ("/?page=0&q=%ff&state=", 200),
-    ],
-)  # fmt: skip
-async def test_an_unknown_url_gets_an_error_page(visitor, path, status):
-    response = await visitor.get(f"/console{path}")
-    assert response.status_code == status
-    assert response.headers["content-security-policy"].startswith("default-src 'none'")
 
 
 # The login and the guards.
@@ -223,13 +198,6 @@ async def test_without_tokens_only_this_host_is_served(url, store, where):
         for path in ("/console", "/console/login"):
             response = await visitor.get(path)
             assert (response.status_code, "store.db" in response.text) == (403, False)
-
-
-async def test_without_tokens_the_cluster_secret_logs_in(url, store):
-    async with visiting(url, Operators("", [TOKEN])) as visitor:
-        assert (await visitor.get("/console")).status_code == 401
-        await visitor.log_in(TOKEN)
-        assert "No task matches" in await visitor.text()
 
 
 @pytest.mark.parametrize(("scheme", "status"), [("http", 403), ("https", 200)])

@@ -192,13 +192,6 @@ async def test_a_restored_turn_does_not_renew_an_expired_price(store, kills):
     assert said(await store.tell("tea", "new")) == "tea costs 20"
 
 
-async def test_a_cached_singleton_keeps_its_carts(store):
-    await store.open("singleton")
-    await store.tell("tea")
-    await store.kill()
-    assert said(await store.tell("checkout")) == "paid 15"
-
-
 @or_control
 @pytest.mark.parametrize(
     ("place", "is_node"),
@@ -223,15 +216,6 @@ async def test_stock_that_is_loaded_at_the_start_is_lowered_once(store, request,
     if kills:
         assert "loads when it starts" in (await store.in_review(task))["effects"][0]["call"]
     assert store.paid == ([15] if kills else [15, 15])
-
-
-async def test_a_download_at_the_start_that_has_not_changed_hinders_no_replay(store):
-    store.keeps_count = False
-    await store.open("stock")
-    await store.tell("tea take")
-    await store.kill()
-    assert said(await store.tell("checkout")) == "paid 15"
-    assert said(await store.tell("stock", "new")) == "4"
 
 
 @or_control

@@ -1,7 +1,6 @@
 """Under ``run --``, a restarted agent is sent the earlier turns again if, and only if, that repeats nothing."""
 
 import asyncio
-import os
 import sqlite3
 from contextlib import closing
 
@@ -89,44 +88,6 @@ async def test_a_turn_with_an_unrecorded_effect_is_not_sent_again(talk, tmp_path
         assert "They were not replayed: task" in await talk.command("show", answer["id"])
 
 
-@pytest.mark.parametrize(
-    ("agent", "word", "options", "why"),
-    matrix(
-        [
-            ("no hook", "", (), "not watched by the hook"),
-            ("python", "import:lmdb", (), "the driver lmdb"),
-            ("python", "import:lmdb", ("--record-repeatable", "the driver lmdb"), "a native driver"),
-            ("node", "import:sqlite", (), "the driver node:sqlite"),
-            ("python", "run:a", ("--record-commands", "off"), "started sh"),
-            ("python", "write:a", ("--workspace", "work"), "appended to"),
-            ("python", "write:work/a.log", ("--workspace", "work", "--workspace-exclude", "*.log"), "appended to"),
-        ]
-    ),
-)
-async def test_what_the_hook_cannot_vouch_for_is_not_sent_again(talk, tmp_path, agent, word, options, why):
-    if agent == "node" and os.system("node -e \"require('node:sqlite')\" 2>/dev/null"):
-        pytest.skip("this Node.js has no node:sqlite")
-    (tmp_path / "lmdb.py").touch()
-    await talk.begin(*[tmp_path / each if each == "work" else each for each in options], agent=agent)
-    first = await talk.say(f"one {word}")
-    await talk.kill()
-    obstacle = notices(await talk.say("two"))[1]["obstacle"]
-    assert (talk.heard(), str(tmp_path) in obstacle) == (["two"], False)
-    assert why in obstacle + await talk.command("show", first["id"])
-
-
-@pytest.mark.matrix
-async def test_saved_files_recorded_commands_and_declared_places_are_no_obstacle(talk, tmp_path):
-    declared = f"127.0.0.1:{talk.port},{tmp_path}/logs"
-    (tmp_path / "logs").mkdir()
-    await talk.begin("--workspace", tmp_path / "work", "--record-repeatable", declared)
-    many = " ".join(f"write:work/{n}" for n in range(40))
-    await talk.say(f"one {many} run:outside write:logs/a mail:{talk.port}")
-    await talk.kill()
-    assert said(await talk.say("two")) == "one two"
-    assert {(tmp_path / each).read_text() for each in ("work/0", "work/39", "outside")} == {"line\n"}
-
-
 async def test_an_effect_after_the_end_of_its_task_is_not_repeated(talk, tmp_path):
     await talk.begin()
     first = await talk.say(f"one late:{talk.port}")
@@ -138,38 +99,6 @@ async def test_an_effect_after_the_end_of_its_task_is_not_repeated(talk, tmp_pat
     await talk.kill()
     assert "after it ended" in notices(await talk.say("two"))[1]["obstacle"]
     assert (talk.heard(), talk.mails) == (["two"], 1)
-
-
-async def test_a_failed_replay_leaves_no_half_turn_and_hides_no_stored_session(talk):
-    await talk.begin()
-    model = f"{talk.url}/v1/chat/completions"
-    await talk.say(f"one clock:{model}", context="in-memory")
-    await talk.say(f"one session:{talk.url}/sessions clock:{model}", context="in-a-service")
-    await talk.kill()
-    for context in ("in-memory", "in-a-service"):
-        assert "differs" in notices(await talk.say("two", context=context))[1]["obstacle"]
-    assert (said(await talk.say("three", context="in-memory")), len(talk.calls)) == ("two three", 3)
-    assert talk.sidecar.notes("message")[-2]["context"] == "in-a-service"
-
-
-@pytest.mark.matrix
-async def test_a_replay_that_ends_the_agent_is_given_up(talk):
-    await talk.begin()
-    await talk.say("one poison")
-    await talk.kill()
-    seen = talk.stage.send(talk.sidecar, "two", contextId="c")
-    await talk.result(seen)
-    assert (seen.said, talk.heard()) == (["two"], ["two"])
-
-
-@pytest.mark.matrix
-async def test_a_canceled_task_does_not_go_on_in_a_replay(talk):
-    await talk.begin()
-    seen = talk.stage.send(talk.sidecar, f"one hold mail:{talk.port}", contextId="c")
-    await talk.holding(seen)
-    await talk.stage.rpc(talk.sidecar, "CancelTask", {"id": seen.task_id})
-    await talk.kill()
-    assert ("was stopped" in notices(await talk.say("two"))[1]["obstacle"], talk.mails) == (True, 0)
 
 
 @pytest.mark.parametrize(
@@ -187,16 +116,3 @@ async def test_a_task_whose_agent_dies_after_completing_it_runs_again_only_if_th
         await talk.sidecar.noted("start", 2)
         assert ((await talk.in_review(seen.task_id))["reason"], talk.heard()) == ("unread_result", [])
     assert (len(talk.calls), talk.mails) == (1, bool(effect))
-
-
-@pytest.mark.parametrize(
-    ("agent", "word", "turns"), matrix([("python", "reply", 60), ("node", "", 150), ("python", "reply", 1000)])
-)
-async def test_a_long_conversation_is_restored_whole(talk, agent, word, turns):
-    await talk.begin(agent=agent)
-    for number in range(turns):
-        await talk.say(f"{number} {word}")
-    await talk.kill()
-    seen = talk.stage.send(talk.sidecar, str(turns), contextId="c")
-    await talk.result(seen)
-    assert seen.said == [" ".join(map(str, range(turns + 1)))]

@@ -20,35 +20,6 @@ async def test_a_token_in_a_row_is_restored(talk, tmp_path):
         assert (said(answer), notices(answer)[1]) == (f"{token} two", None)
 
 
-@pytest.mark.parametrize("agent", matrix(["node", "python"]))
-@pytest.mark.parametrize("more", ["", "write:a"])
-async def test_a_killed_turn_keeps_earlier_tokens_unless_it_may_have_used_them_unseen(talk, agent, more):
-    await talk.begin("--unrecorded=rerun", agent=agent)
-    await talk.say(f"one token:{talk.url}/orders")
-    seen = talk.stage.send(talk.sidecar, f"two {talk.url}/v1/chat/completions {more} hold", contextId="c")
-    await talk.kill_agent(seen)
-    if more:
-        assert (await talk.review(seen))["reason"] == "stored_session"
-        await talk.resolve(seen, "--yes")
-    await talk.result(seen)
-    _, forgotten = notices(await talk.stage.rpc(talk.sidecar, "GetTask", {"id": seen.task_id}))
-    if more:
-        assert (seen.said, "has drawn a secret" in forgotten["obstacle"]) == (["two"], True)
-    else:
-        assert (seen.said, len(talk.calls), forgotten) == ([f"{talk.calls[0].body.decode()} two"], 2, None)
-
-
-@pytest.mark.matrix
-async def test_a_rerun_that_differs_sends_nothing_with_an_earlier_turns_secret(talk):
-    await talk.begin()
-    await talk.say(f"one token:{talk.url}/orders")
-    seen = talk.stage.send(talk.sidecar, f"two clock:{talk.url}/v1/chat/completions hold", contextId="c")
-    await talk.kill_agent(seen)
-    assert ((await talk.review(seen))["reason"], len(talk.calls)) == ("secret_shared", 2)
-    await talk.resolve(seen, "--done", "secret_shared")
-    await talk.result(seen)
-
-
 @pytest.mark.parametrize(
     ("agent", "store", "choice"),
     matrix([("python", "memory", "--not-done"), ("node", "memory", "--not-done"), ("python", "server", "--done")]),

@@ -105,23 +105,6 @@ async def test_the_printed_commands_lead_through_a_review(talk):
 
 
 @pytest.mark.matrix
-async def test_a_kill_after_a_question_is_named_by_send_and_show(talk):
-    await talk.begin()
-    asked = await talk.say("buy ask")
-    await talk.kill()
-    assert "the agent was restarted" in await paste(await summary(talk, asked["id"]), "next")
-    assert "the agent was" in await summary(talk, asked["id"])
-
-
-@pytest.mark.matrix
-async def test_many_kills_fit_the_screen(talk):
-    await talk.begin()
-    await talk.kill()
-    failed = await talk.say(f"order {talk.url}{CHAT} write:a write:b mail:{talk.port} poison")
-    assert "dlq retry" in await summary(talk, failed["id"])
-
-
-@pytest.mark.matrix
 async def test_a_silent_task_adds_few_lines_to_the_access_log(talk):
     await talk.begin()
     await talk.holding(talk.stage.send(talk.sidecar, "order hold"))

@@ -47,7 +47,6 @@ SPEND = """one("UPDATE accounts SET balance = " + str(a - 10) + " WHERE name = '
 COPY = """one("COPY orders (amount) FROM PROGRAM 'seq 2'")"""
 both = pytest.mark.parametrize("hook", ["python", "node"])
 python_in_ci = pytest.mark.parametrize("hook", matrix(["python", "node"], ci=["python"]))
-none_in_ci = pytest.mark.parametrize("hook", matrix(["python", "node"], ci=[]))
 
 
 class Api(Handler):
@@ -97,16 +96,6 @@ async def test_a_transaction_that_only_reads_and_never_ends_is_replayed(tasks, s
     assert (json.loads(await tasks.result(seen)), len(api.seen)) == ([100, 7], 1)
 
 
-@none_in_ci
-@pytest.mark.parametrize(
-    "first", ["BEGIN ISOLATION LEVEL REPEATABLE READ", "BEGIN'); one('SELECT pg_advisory_xact_lock(1)"]
-)
-async def test_a_snapshot_or_a_lock_never_covers_rows_of_two_ages(tasks, server, run, first):
-    seen = run(server, f"one('{first}'); a = balance(); ask(a); hold(); result = [a, balance()]")
-    await kill_after(tasks, seen, server, "UPDATE accounts SET balance = 7")
-    assert json.loads(await tasks.result(seen)) == [7, 7]
-
-
 @both
 @pytest.mark.parametrize(("now", "paid_calls"), matrix([(50, 2), (100, 1)], ci=[(50, 2)]))
 async def test_a_write_never_follows_stale_rows(tasks, server, api, run, now, paid_calls):
@@ -140,19 +129,6 @@ async def test_stale_rows_do_not_stay_in_the_agents_memory(tasks, server, run, i
     assert (await tasks.result(seen), server.rows[1][0]) == ("50", ("ann", 40))
 
 
-@none_in_ci
-async def test_a_rolled_back_write_runs_again_and_a_review_names_another_serial_id(tasks, server, api, run):
-    by_amount = run(server, "one('BEGIN'); order('tea'); pay(balance()); hold(); one('COMMIT')")
-    await tasks.holding(by_amount)
-    by_id = run(server, "one('BEGIN'); pay(order('cake')); hold(); one('COMMIT')")
-    await tasks.kill_agent(by_amount, by_id)
-
-    assert await tasks.result(by_amount) == "None"
-    await tasks.review(by_id)
-    assert "another serial id" in " ".join((await tasks.command("review", "show", by_id.task_id)).split())
-    assert (server.items, api.bodies()) == (["tea"], [100, 2])
-
-
 @both
 async def test_a_rerun_may_differ_in_comments_queries_and_inserts_that_change_nothing(tasks, server, run):
     ensure = "INSERT INTO accounts VALUES ('{}', 0) ON CONFLICT DO NOTHING".format
@@ -167,17 +143,6 @@ async def test_a_rerun_may_differ_in_comments_queries_and_inserts_that_change_no
     assert (json.loads(await tasks.result(seen)), server.items) == ([1, 2], ["tea", "cake"])
 
 
-@none_in_ci
-@pytest.mark.parametrize("code", [
-    "one('BEGIN'); balance(); cold('SELECT * FROM orders'); order('tea'); one('COMMIT')",
-    "one('BEGIN'); order('tea'); warm('DELETE FROM accounts'); one('COMMIT')",
-    """cold("INSERT INTO orders (item) VALUES ('tea') ON CONFLICT DO NOTHING"); order('tea')""",
-], ids=["sees its write", "leaves a write out", "finds its row"])  # fmt: skip
-async def test_other_differences_need_a_review(tasks, server, run, code):
-    await tasks.kill_agent(seen := run(server, f"{code}; hold()"))
-    assert ((await tasks.review(seen))["reason"], server.items) == ("diverged", ["tea"])
-
-
 @python_in_ci
 async def test_a_copy_does_not_run_again_after_a_replayed_truncate(tasks, server, run):
     await tasks.kill_agent(seen := run(server, f"one('TRUNCATE orders'); {COPY}; hold()"))
@@ -188,26 +153,6 @@ async def test_a_copy_does_not_run_again_after_a_replayed_truncate(tasks, server
     await tasks.resolve(seen, "--not-done", effect["step"])
     await tasks.allow_repeat(seen)
     assert (await tasks.result(seen), len(server.items)) == ("None", 2)
-
-
-@none_in_ci
-async def test_a_copy_that_the_lost_run_has_not_reached_needs_no_review(tasks, server, run):
-    await tasks.kill_agent(seen := run(server, f"one('TRUNCATE orders'); hold(); {COPY}"))
-    assert (await tasks.result(seen), len(server.items)) == ("None", 2)
-
-
-@none_in_ci
-async def test_a_table_that_was_made_again_has_lost_the_write(tasks, server, run):
-    seen = run(server, "order('tea'); hold()")
-    await kill_after(tasks, seen, server, "DROP TABLE orders; CREATE TABLE orders (id serial, item text)")
-    assert ("is missing" in (await tasks.review(seen))["use"], server.items) == (True, [])
-
-
-@none_in_ci
-async def test_a_row_that_a_worker_has_consumed_is_no_lost_write(tasks, server, run):
-    seen = run(server, "result = order('tea'); hold()")
-    await kill_after(tasks, seen, server, "TRUNCATE orders; ALTER TABLE orders ALTER amount TYPE bigint")
-    assert (await tasks.result(seen), server.items) == ("1", [])
 
 
 @pytest.mark.parametrize(

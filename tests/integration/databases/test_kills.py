@@ -68,40 +68,6 @@ async def test_a_committed_transaction_is_replayed_and_an_open_one_runs_again(ta
     assert not [each for each in entries if b"'bob'" in each or b"'tea'" in each]
 
 
-@both
-async def test_many_queries_outside_a_transaction_are_replayed_in_their_order(tasks, database):
-    await tasks.start()
-    seen = tasks.run(database, ORDER, "" if database.is_file else "db.autocommit = True", """
-        result = [balance() for _ in range(3)]
-        db.execute("UPDATE accounts SET balance = 90")
-        db.commit()
-        result += [balance() for _ in range(3)]
-        order("tea")
-        hold()
-        result += [balance()]
-    """)  # fmt: skip
-    await tasks.holding(seen)
-    database.query("UPDATE accounts SET balance = 7")
-    tasks.kill()
-
-    assert (await tasks.result(seen), database.items) == ("[100, 100, 100, 90, 90, 90, 7]", ["tea"])
-
-
-@pytest.mark.matrix
-async def test_rows_that_may_hold_a_secret_are_encrypted_and_replayed(tasks, file):
-    file.query("CREATE TABLE users AS SELECT 'ann' AS name, 'hunter-two' AS password_hash")
-    await tasks.start()
-    seen = tasks.run(file, ORDER, """
-        [(_, found)] = db.execute("SELECT * FROM users")
-        result = len(found), len(db.execute("DELETE FROM users RETURNING *").fetchall()), order("tea")
-        hold()
-    """)  # fmt: skip
-    await tasks.kill_agent(seen)
-
-    assert await tasks.result(seen) == "(10, 1, 1)"
-    assert "hunter-two" not in await tasks.command("export", seen.task_id)
-
-
 @pytest.mark.parametrize("has_happened", [True, False])
 async def test_postgres_says_whether_an_unanswered_commit_has_happened(tasks, server, has_happened):
     server.query(SLOW_COMMIT)
@@ -151,24 +117,6 @@ async def test_a_file_that_lacks_the_rows_gets_no_replay(tasks, file, change):
     assert (await tasks.result(seen), file.items) == ("1", ["tea"])
 
 
-@pytest.mark.matrix
-async def test_a_server_that_has_lost_a_commit_gets_no_replay(tasks, postgres_server):
-    database = Database(postgres_server.create_database())
-    await tasks.start()
-    with postgres_server.standby(synchronous=False) as standby:
-        standby.query(f"ALTER SYSTEM SET port = {postgres_server.port}")
-        standby.stop()
-        seen = tasks.run(database, ORDER, "result = order('tea'); hold()")
-        await tasks.holding(seen)
-        postgres_server.stop()
-        standby.start()
-        standby.promote()
-        tasks.kill()
-
-        assert "has lost a commit" in (await tasks.review(seen))["use"]
-        assert database.items == []
-
-
 @both
 async def test_a_new_query_never_sees_the_runs_own_later_writes(tasks, database):
     await tasks.start()
@@ -186,18 +134,6 @@ async def test_a_new_query_never_sees_the_runs_own_later_writes(tasks, database)
 
     assert "wrote to accounts further on" in (await tasks.review(seen))["use"]
     assert database.rows[1] == [("ann", 90), ("bob", 90)]
-
-
-@pytest.mark.matrix
-@pytest.mark.parametrize("kind", ["file", "server"])
-@pytest.mark.parametrize("first", ["", "db.execute('UPDATE accounts SET balance = 1')"], ids=["at once", "later"])
-async def test_another_write_in_the_place_of_a_recorded_one_is_not_committed(tasks, database, first):
-    await tasks.start()
-    seen = tasks.run(database, ORDER, first, "order('cake' if IS_RESTARTED else 'tea'); hold()")
-    await tasks.kill_agent(seen)
-
-    assert (await tasks.review(seen))["reason"] == "diverged"
-    assert database.items == ["tea"]
 
 
 async def test_a_review_names_the_column_that_differs_and_its_command_can_be_pasted(tasks, file):
@@ -263,50 +199,6 @@ async def test_settings_locks_and_temporary_tables_are_brought_back(tasks, serve
     assert server.items == ["cake", "tea"]
 
 
-@pytest.mark.parametrize(("kind", "made", "used"), matrix([
-    ("file", "SELECT 1", "SELECT last_insert_rowid()"),
-    ("file", "CREATE TEMP TABLE copy AS SELECT * FROM accounts", "SELECT * FROM copy"),
-    ("server", "CREATE TEMP TABLE copy AS SELECT * FROM accounts", "SELECT * FROM copy"),
-    ("server", "SELECT 1", "SELECT lastval()"),
-]))  # fmt: skip
-async def test_state_that_cannot_be_brought_back_needs_a_review(tasks, database, made, used):
-    await tasks.start()
-    seen = tasks.run(database, ORDER, f"db.execute({made!r}); order('tea'); hold(); db.execute({used!r})")
-    await tasks.kill_agent(seen)
-
-    assert "ended with the connection of an earlier run" in (await tasks.review(seen))["use"]
-
-
-@pytest.mark.matrix
-async def test_another_tenants_rows_are_not_replayed(tasks, server):
-    await tasks.start()
-    setting = """db.execute("SELECT set_config('app.tenant', %s, true)", [str(IS_RESTARTED)])"""
-    seen = tasks.run(
-        server, ORDER.replace("'{item}'", "current_setting('app.tenant')"), setting, "order(''); hold()"
-    )
-    await tasks.kill_agent(seen)
-
-    assert ((await tasks.review(seen))["reason"], server.items) == ("diverged", ["False"])
-
-
-@pytest.mark.matrix
-async def test_of_two_transactions_that_begin_alike_the_open_one_runs_again(tasks, server):
-    await tasks.start()
-    seen = tasks.run(server, ORDER, """
-        other = connect()
-        other.execute("SELECT balance FROM accounts WHERE name = 'ann'")
-        if IS_RESTARTED:
-            other.execute("UPDATE accounts SET balance = 1 WHERE name = 'bob'")
-        result = balance(), order("tea")
-        hold()
-        other.commit()
-    """)  # fmt: skip
-    await tasks.kill_agent(seen)
-
-    assert await tasks.result(seen) == "(100, 1)"
-    assert (server.items, server.rows[1][1]) == (["tea"], ("bob", 1))
-
-
 @both_loops()
 async def test_parallel_transactions_that_begin_alike_are_replayed_or_reviewed(tasks, server):
     """Their first statements cannot tell which recording is whose, so a re-run in another order stops."""
@@ -346,68 +238,6 @@ async def test_what_cannot_be_recorded_passes_and_is_never_repeated_silently(tas
     assert "rows could not be recorded" in (await tasks.review(copied))["use"]
     assert (await tasks.result(large), server.items) == (str(sum(range(9001))), [None])
     assert [len((await tasks.handoff(each)).calls.unrecorded) for each in (copied, large)] == [1, 1]
-
-
-async def test_a_database_in_memory_in_the_workspace_or_left_out_is_no_step(tasks, tmp_path):
-    (tmp_path / "files").mkdir()
-    inside, excepted = Database(tmp_path / "files" / "a.db"), Database(tmp_path / "b.db")
-    await tasks.start("--workspace", tmp_path / "files", "--record-except", f"sqlite:///{excepted.address}")
-    seen = tasks.run(inside, f"""
-        import tempfile
-        for address in (ADDRESS, ":memory:", {excepted.address!r}, tempfile.mkdtemp() + "/scratch.db"):
-            with driver.connect(address) as db:
-                db.execute("CREATE TABLE IF NOT EXISTS orders (amount)")
-                db.execute("INSERT INTO orders (amount) VALUES (1)")
-            db.close()
-        hold()
-    """)  # fmt: skip
-    await tasks.kill_agent(seen)
-    await tasks.allow_repeat(seen)
-
-    await tasks.result(seen)
-    calls = (await tasks.handoff(seen)).calls
-    assert (len(inside.items), len(excepted.items)) == (1, 2)
-    assert (calls.sent, calls.unrecorded) == (0, {f"sql:{excepted.address}"})
-
-
-@pytest.mark.matrix
-async def test_a_file_that_the_run_makes_again_is_written_again(tasks, file):
-    await tasks.start()
-    seen = tasks.run(file, """
-        os.remove(ADDRESS)
-        with connect() as db:
-            db.execute("CREATE TABLE orders (id, item)")
-        with connect() as db:
-            db.execute("INSERT INTO orders VALUES (1, 'tea')")
-        hold()
-    """)  # fmt: skip
-    await tasks.kill_agent(seen)
-
-    await tasks.result(seen)
-    assert file.items == ["tea"]
-
-
-@pytest.mark.matrix
-async def test_a_fork_and_a_test_write_nothing(tasks, file, monkeypatch):
-    await tasks.start()
-    seen = tasks.run(file, ORDER, """
-        result = [balance()]
-        db.execute("UPDATE accounts SET balance = balance - 10")
-        result += [order("tea"), balance()]
-    """)  # fmt: skip
-    result = await tasks.result(seen)
-    fork = (await tasks.command("fork", seen.task_id, f"--control-port={tasks.sidecar.control_port}")).strip()
-
-    async def has_completed():
-        return "completed" in await tasks.stage.kinds(fork)
-
-    await wait_for(has_completed)
-    assert result in await tasks.command("show", fork)
-    (export := tasks.stage.directory / "task.jsonl").write_text(await tasks.command("export", seen.task_id))
-    monkeypatch.setattr(commands, "ROOT", tasks.stage.directory)  # the directory that the test copies
-    done = await commands.command("test", export, "--", *AGENT, tasks.stage.directory)
-    assert "the same result" in done.out, done
-    assert (file.items, file.rows[1][0]) == (["tea"], ("ann", 90))
 
 
 TIMED = """

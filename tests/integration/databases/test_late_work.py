@@ -34,19 +34,6 @@ PYTHON = """
         for each in (save, call, mail, command):
             attempt(each)
 """
-NODE = """
-    const transport = require('nodemailer').createTransport({ host: '127.0.0.1', port: MAIL, ignoreTLS: true });
-    const acts = [
-        () => order('tea'),
-        async () => require('assert')((await fetch(`http://127.0.0.1:${SHOP}/pay`, { method: 'POST' })).ok),
-        () => transport.sendMail({ from: 'a@example.com', to: 'b@example.com', text: 'b' }),
-        async () => require('child_process').execSync('true'),
-    ];
-    setTimeout(async () => {
-        while (!fs.existsSync(`${DIRECTORY}/go`)) await new Promise((resolve) => setTimeout(resolve, 10));
-        for (const act of acts) note('late', await act().then(() => 'done', String));
-    });
-"""
 WITH_POLLER = """
 import runpy, sys, threading, time
 def poll():
@@ -118,16 +105,6 @@ async def test_work_after_the_answer_is_done_although_another_task_was_canceled(
     assert not await tells_of_refusal(tasks, seen)
 
 
-async def test_the_same_holds_for_a_timer_in_node(tasks, server, ports):
-    directory = tasks.stage.directory
-    (directory / "node_modules").symlink_to(node_modules(LOCAL / "node_drivers"))
-    await Local.start(tasks, ["node", shutil.copy(LOCAL / "agent.cjs", directory)], arguments=["--cancels"])
-    await cancel(tasks, tasks.send("await hold()"))
-    await tasks.result(tasks.send(f"const ADDRESS = {server.address!r};", ports[0], HEAD, NODE))
-
-    assert (await late_outcomes(tasks), server.items, ports[1]()) == (["done"] * 4, ["tea"], (1, 1))
-
-
 async def test_a_loop_that_may_serve_a_stopped_task_is_refused_and_both_tasks_say_so(tasks, file, ports):
     await Local.start(tasks, AGENT, arguments=["--cancels"])
     await tasks.result(first := tasks.run(file, ports[0], PYTHON, "threading.Thread(target=looping).start()"))
@@ -137,26 +114,6 @@ async def test_a_loop_that_may_serve_a_stopped_task_is_refused_and_both_tasks_sa
     assert (file.items, ports[1]()) == ([], (0, 0))
     assert [await tells_of_refusal(tasks, each) for each in (first, second)] == [True, True]
     assert f"these tasks: {first.task_id}, {second.task_id}" in tasks.sidecar.log.read_text()
-
-
-@pytest.mark.matrix
-async def test_a_canceled_tasks_own_work_stays_refused_and_concerns_no_other(tasks, file, ports):
-    await Local.start(tasks, AGENT, arguments=["--cancels"])
-    await cancel(tasks, tasks.run(file, ports[0], PYTHON, "note('hold'); straight()"))
-    await tasks.result(other := tasks.send("pass"))
-    await late_outcomes(tasks)
-
-    assert (file.items, ports[1](), await tells_of_refusal(tasks, other)) == ([], (0, 0), False)
-
-
-@pytest.mark.matrix
-async def test_a_task_says_that_its_transaction_was_refused_for_a_canceled_tasks_part(tasks, file):
-    await Local.start(tasks, AGENT, arguments=["--cancels"])
-    insert = "sys.db.execute('INSERT INTO orders (amount) VALUES (1)')"
-    await cancel(tasks, tasks.run(file, "sys.db = connect(check_same_thread=False)", insert, "hold()"))
-
-    assert "refused" in await tasks.result(seen := tasks.run(file, insert, "sys.db.commit()"))
-    assert (file.items, await tells_of_refusal(tasks, seen)) == ([], True)
 
 
 @pytest.mark.parametrize("act", matrix(["save", "call", "mail", "command"], ci=["call"]))

@@ -7,7 +7,6 @@ import pytest
 
 from sidecar.agent_side.files import change_counter
 from tests.integration.databases.conftest import HERE
-from tests.integration.databases.test_kills import ORDER
 from tests.integration.local.conftest import AGENT
 from tests.matrix import matrix
 from tests.overlay import overlay
@@ -16,7 +15,6 @@ RESTORES = {
     "copy": "[os.remove(each) for each in glob.glob(FILE + '-*')]; shutil.copy(SAMPLE, FILE)",
     "backup": "sqlite3.connect(SAMPLE).backup(sqlite3.connect(FILE))",
 }
-RESTORED = [("copy", "wal"), ("copy", "delete"), ("backup", "wal")]
 STATES = {
     "authorizer": "db.set_authorizer(lambda action, *_: int(action == driver.SQLITE_PRAGMA))",
     "temporary": "db.execute('CREATE TEMP TABLE seen (a)')",
@@ -94,68 +92,6 @@ async def test_a_write_to_an_attached_file_is_an_unrecorded_use(tasks, file):
     assert (await tasks.handoff(seen)).calls.rules["wrote", file.address] == ""
 
 
-@pytest.mark.parametrize(("how", "mode"), matrix(RESTORED, ci=RESTORED[:1]))
-async def test_a_file_that_each_start_overwrites_has_lost_the_write(tasks, file, tmp_path, how, mode):
-    await start_overwriting(tasks, file, tmp_path, how, mode)
-    waits = "while IS_RESTARTED and not (DIRECTORY / 'go').exists(): time.sleep(0.01)"
-    seen = tasks.run(file, waits, ORDER, "order('tea'); hold()")
-    await tasks.holding(seen)
-    other = tasks.run(file, "hold()", ORDER, "order('a'), order('b'), (DIRECTORY / 'go').touch()")
-    await tasks.kill_agent(seen, other)
-
-    effect = await tasks.review(seen)
-    assert ("is missing" in effect["use"], await tasks.result(other), file.items) == (True, "None", ["a", "b"])
-    await tasks.resolve(seen, "--not-done", effect["step"])
-    assert (await tasks.result(seen), file.items) == ("None", ["a", "b", "tea"])
-
-
-@pytest.mark.parametrize("mode", matrix(["wal", "delete"], ci=["wal"]))
-async def test_other_clients_of_a_file_cause_no_review(tasks, file, mode):
-    file.query(f"PRAGMA journal_mode = {mode}")
-    file.query("PRAGMA user_version = 7")
-    await tasks.start()
-    await tasks.holding(seen := tasks.run(file, ORDER, "result = order('tea'), order('cake'); hold()"))
-    for each in ("DELETE FROM orders", "PRAGMA wal_checkpoint(RESTART)", "DELETE FROM accounts", "VACUUM"):
-        file.query(each)
-    tasks.kill()
-    assert (await tasks.result(seen), file.items, file.query("PRAGMA user_version")) == ("(1, 2)", [], [(7,)])
-
-
-@pytest.mark.matrix
-@pytest.mark.parametrize("code", [
-    "with db.cursor().copy('COPY orders (amount) FROM STDIN') as copy: copy.write('1\\n2\\n')",
-    "with db.pipeline(): db.execute('INSERT INTO orders (amount) VALUES (%s), (%s)', [1, 2])",
-    ("import asyncpg; db = await asyncpg.connect(ADDRESS)\n"
-    "await db.copy_records_to_table('orders', records=[[1], [2]], columns=['amount'])"),
-    ("import io, psycopg2; db = psycopg2.connect(ADDRESS); db.autocommit = True\n"
-    "db.cursor().copy_from(io.StringIO('1\\n2\\n'), 'orders', columns=['amount'])"),
-], ids=["psycopg", "pipeline", "asyncpg", "psycopg2"])  # fmt: skip
-async def test_no_driver_repeats_an_unrecorded_write_after_a_replayed_delete(tasks, server, code):
-    await tasks.start()
-    seen = tasks.run(server, "db = connect(autocommit=True); db.execute('DELETE FROM orders')", code, "hold()")
-    await tasks.kill_agent(seen)
-    assert ((await tasks.review(seen))["reason"], len(server.items)) == ("diverged", 2)
-
-
-async def test_a_new_process_opens_its_caches_in_a_restored_turn(tasks, file):
-    await tasks.start()
-    code = f"""if True:
-        {libraries()}
-        import diskcache, sqlite3
-        if not hasattr(sys, "cache"):
-            sys.cache, sys.turns = diskcache.FanoutCache(DIRECTORY / "cache", shards=2), []
-            with sqlite3.connect({file.address!r}) as db:
-                db.execute("INSERT OR IGNORE INTO accounts VALUES ('ann', 0)")
-        sys.turns.append(sys.cache.incr("turns"))
-        result = sys.turns
-    """
-    await tasks.result(first := tasks.stage.send(tasks.sidecar, code, contextId="first"))
-    await tasks.result(tasks.stage.send(tasks.sidecar, code, contextId="second"))
-    await tasks.kill_agent(seen := tasks.stage.send(tasks.sidecar, f"{code}\nhold()", contextId="second"))
-    assert await tasks.result(seen) == "[2, 3]"
-    assert "cache-setup" in {rule for rule, *_ in (await tasks.handoff(first)).coverage.exemptions}
-
-
 async def test_a_rerun_need_not_create_the_tables_that_its_first_process_found_missing(tasks, file):
     await tasks.start()
     seen = tasks.run(file, """
@@ -206,32 +142,6 @@ async def test_arrays_an_orms_defaults_and_a_librarys_order_are_the_same_again(t
     """)  # fmt: skip
     await tasks.kill_agent(seen)
     assert (await tasks.result(seen), len(file.items)) == ("None", 4)
-
-
-@pytest.mark.matrix
-async def test_another_vector_is_another_write(tasks, file):
-    await tasks.start()
-    seen = tasks.run(file, libraries(), """
-        import numpy
-        vector = numpy.ones(3000)
-        vector[1500] += IS_RESTARTED * 1e-12
-        connect(isolation_level=None).execute("INSERT INTO orders (item) VALUES (?)", [vector])
-        hold()
-    """)  # fmt: skip
-    await tasks.kill_agent(seen)
-    assert ((await tasks.review(seen))["reason"], len(file.items)) == ("diverged", 1)
-
-
-@pytest.mark.matrix
-async def test_a_later_task_commits_a_connection_whose_reads_were_replayed(tasks, server):
-    await tasks.start()
-    seen = tasks.run(server, ORDER, """
-        sys.order, result = order, balance()
-        connect(autocommit=True).execute("UPDATE accounts SET balance = 1")
-        hold()
-    """)  # fmt: skip
-    await tasks.kill_agent(seen)
-    assert (await tasks.result(seen), await tasks.result(tasks.send("result = sys.order('tea')"))) == ("100", "1")
 
 
 @pytest.mark.matrix

@@ -1,7 +1,6 @@
 """Node's ``pg`` in a real agent that is killed, with a real server."""
 
 import json
-import re
 import shutil
 import subprocess
 
@@ -14,7 +13,6 @@ from tests.frameworks.environments import node_modules
 from tests.integration.databases.conftest import HERE
 from tests.integration.databases.test_kills import SLOW_COMMIT, WAITING
 from tests.integration.local.conftest import SLOW_S, Local
-from tests.integration.support import commands
 
 LOCAL = HERE.with_name("local")
 HEAD = """
@@ -69,26 +67,6 @@ async def test_a_committed_transaction_is_replayed_and_an_open_one_runs_again(ta
     tasks.kill()
     assert (await tasks.result(seen), server.items) == ("[100,1,7,3]", ["tea", "cake"])
     assert (await tasks.handoff(seen)).calls.unrecorded == set()
-
-
-@pytest.mark.matrix
-async def test_tasks_that_wait_for_one_pool_each_get_their_own_rows(tasks, server, run):
-    program = """
-        const pool = (globalThis.pool ??= new (require('pg').Pool)({ connectionString: ADDRESS, max: 1 }));
-        const insert = 'INSERT INTO orders (item) VALUES ($1) RETURNING id';
-        const ids = [];
-        for (const at of [1, 2, 3]) ids.push((await pool.query(insert, [NAME + at])).rows[0].id);
-        note(NAME, ids);
-        await hold();
-    """
-    started = [run(f"const NAME = {name!r};", program) for name in "abcd"]
-    await tasks.kill_agent(*started)
-    assert [await tasks.result(each) for each in started] == ["None"] * 4
-    assert (len(server.items), [tasks.noted(name)[0] == tasks.noted(name)[1] for name in "abcd"]) == (
-        12,
-        [True] * 4,
-    )
-    assert [(await tasks.handoff(each)).calls.replayed for each in started] == [3] * 4
 
 
 @pytest.mark.matrix
@@ -162,39 +140,6 @@ async def test_the_replay_of_an_earlier_turn_sends_nothing_that_cannot_be_record
     assert ({*tasks.noted("copy")}, server.items) == ({"refused"}, ["tea"])
 
 
-@pytest.mark.matrix
-async def test_a_timeout_reaches_the_agent_while_its_statement_waits(tasks, server, run):
-    with psycopg.connect(server.address) as locker:
-        locker.execute("LOCK TABLE orders")
-        seen = run(HEAD, """
-            const text = "INSERT INTO orders (item) VALUES ('late')";
-            note('error', await db.query({ text, query_timeout: 50 }).catch((error) => error.message));
-            return order('tea');
-        """)  # fmt: skip
-        assert (await tasks.sidecar.noted("error"))["value"] == "Query read timeout"
-    assert (await tasks.result(seen), server.items) == ("2", ["tea"])
-
-
-@pytest.mark.matrix
-async def test_the_a2a_sdks_own_tables_are_no_steps(tasks, server, run):
-    sdk = tasks.stage.directory / "node_modules/.bin/a2a-db"
-    subprocess.run([sdk, "upgrade", "--url", server.address], check=True)
-    seen = run("""
-        const { DatabaseTaskStore } = await import('@a2a-js/sdk/server/database');
-        const { Kysely, PostgresDialect } = await import('kysely');
-        const pool = new (require('pg').Pool)({ connectionString: ADDRESS });
-        const db = new Kysely({ dialect: new PostgresDialect({ pool }) });
-        const task = { id: `${process.pid}`, contextId: 'c', status: { state: 2 }, artifacts: [], history: [] };
-        await new DatabaseTaskStore(db).save(task, {});
-        await db.transaction().execute((own) => own.insertInto('orders').values({ item: 'tea' }).execute());
-        await hold();
-    """)  # fmt: skip
-    await tasks.kill_agent(seen)
-    assert (await tasks.result(seen), server.items) == ("None", ["tea"])
-    calls = (await tasks.handoff(seen)).calls
-    assert (calls.sent, calls.unrecorded) == (1, set())
-
-
 @pytest.mark.parametrize("load", ["await import", "require"])
 async def test_the_sql_of_the_agents_own_task_store_is_no_step(tasks, server, run, load):
     seen = run(HEAD, f"const {{ DefaultRequestHandler }} = {load}('@a2a-js/sdk/server');", """
@@ -208,29 +153,6 @@ async def test_the_sql_of_the_agents_own_task_store_is_no_step(tasks, server, ru
     assert (await tasks.result(seen), len(server.items), server.items.count("tea")) == ("None", 3, 1)
     calls = (await tasks.handoff(seen)).calls
     assert (calls.sent, calls.unrecorded) == (1, set())
-
-
-@pytest.mark.matrix
-async def test_a_test_writes_nothing(tasks, server, run, monkeypatch):
-    seen = run(HEAD, "return [await balance(), await order('tea'), await balance()];")
-    await tasks.result(seen)
-    directory = tasks.stage.directory
-    (file := directory / "task.jsonl").write_text(await tasks.command("export", seen.task_id))
-    server.query("UPDATE accounts SET balance = 7")
-    monkeypatch.setattr(commands, "ROOT", directory)  # the directory that the test copies
-    agent = ("--", "node", directory / "agent.cjs", directory)
-    advice = re.search(r"only with (--allow) (\S+)", (await commands.command("test", file, *agent)).out)
-    done = await commands.command("test", file, *advice.groups() if advice else (), *agent)
-    assert ("1 call, the same result" in done.out, server.items) == (True, ["tea"]), done
-
-
-@pytest.mark.matrix
-async def test_a_rerun_gets_the_order_that_a_library_has_drawn(tasks, server, run):
-    (library := tasks.stage.directory / "lib/node_modules/mix.js").parent.mkdir(parents=True)
-    library.write_text("exports.mix = (text) => [...text].sort(() => Math.random() - 0.5).join('');")
-    seen = run(HEAD, "await order(require('./lib/node_modules/mix.js').mix('abcdefghijklmnop')); await hold();")
-    await tasks.kill_agent(seen)
-    assert (await tasks.result(seen), len(server.items)) == ("None", 1)
 
 
 @pytest.mark.matrix

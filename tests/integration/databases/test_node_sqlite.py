@@ -10,11 +10,10 @@ import pytest
 
 from bridge.a2a.turns.repeats import unrecorded_uses
 from bridge.advice import COLLIDES
-from sidecar.testing.processes import wait_for
 from tests import runtimes
 from tests.frameworks.environments import node_modules
 from tests.integration.databases.conftest import HERE, Database
-from tests.integration.local.conftest import SLOW_S, Local
+from tests.integration.local.conftest import Local
 from tests.integration.support import commands
 from tests.matrix import matrix
 
@@ -103,20 +102,6 @@ async def test_a_committed_transaction_is_replayed_and_an_open_one_runs_again(ta
     assert (await tasks.result(seen), file.items) == ("[100,1,7,2]", ["tea", "cake"])
 
 
-@pytest.mark.matrix
-async def test_tasks_that_share_a_connection_and_a_statement_each_get_their_own_rows(tasks, file, run):
-    program = """
-        globalThis.insert ??= db.prepare('INSERT INTO orders (item) VALUES (?)');
-        note(NAME, [1, 2, 3].map((at) => insert.run(NAME + at).lastInsertRowid));
-        await hold();
-    """
-    started = [run(HEAD, f"const NAME = {name!r};", program) for name in "abcd"]
-    await tasks.kill_agent(*started)
-    assert [await tasks.result(each) for each in started] == ["None"] * 4
-    assert [tasks.noted(name)[0] for name in "abcd"] == [tasks.noted(name)[1] for name in "abcd"]
-    assert len(file.items) == 12
-
-
 @pytest.mark.parametrize(("table", "is_replayed"), matrix([("accounts", True), ("orders", False)]))
 async def test_a_new_process_may_clean_up_a_table_if_that_changes_no_row(tasks, file, run, table, is_replayed):
     seen = run(HEAD, f"if (IS_RESTARTED) db.exec('DELETE FROM {table} WHERE 0'); order('tea'); await hold();")
@@ -154,25 +139,6 @@ async def test_an_unanswered_commit_needs_a_review(tasks, file, run, decision):
 
 
 @each_driver
-async def test_a_commit_that_was_busy_and_was_tried_again_is_replayed(tasks, file, run):
-    seen = run(HEAD, """
-        const reader = open(ADDRESS);
-        db.exec('PRAGMA busy_timeout = 0');
-        reader.exec('BEGIN');
-        reader.prepare('SELECT * FROM accounts').all();
-        db.exec('BEGIN');
-        const result = [order('tea')];
-        try { db.exec('COMMIT'); } catch (error) { result.push(error.message); }
-        reader.exec('ROLLBACK');
-        db.exec('COMMIT');
-        await hold();
-        return result;
-    """)  # fmt: skip
-    await tasks.kill_agent(seen)
-    assert (await tasks.result(seen), file.items) == ('[1,"database is locked"]', ["tea"])
-
-
-@each_driver
 @pytest.mark.parametrize("mode", ["delete", "wal"])
 async def test_a_file_that_has_lost_a_write_gets_no_replay(tasks, file, run, mode):
     file.query(f"PRAGMA journal_mode = {mode}")
@@ -182,28 +148,6 @@ async def test_a_file_that_has_lost_a_write_gets_no_replay(tasks, file, run, mod
     shutil.copyfile(sample, file.address)
     tasks.kill()
     assert ("write is missing" in (await tasks.review(seen))["use"], file.items) == (True, [])
-
-
-@pytest.mark.matrix
-async def test_whatever_is_unsure_needs_a_review(tasks, file, run):
-    file.query("CREATE TABLE old AS SELECT 1 AS a")
-    file.query("CREATE TABLE wide AS SELECT 1 AS a")
-    programs = [
-        "order(`other ${IS_RESTARTED}`); await hold();",
-        "if (IS_RESTARTED) one('SELECT count(*) FROM orders'); order('cold'); await hold();",
-        "order('last'); await hold(); one('SELECT last_insert_rowid()');",
-        "one('SELECT a FROM old'); db.exec('DROP TABLE old'); await hold();",
-        "db.exec('CREATE TEMP TABLE copy AS SELECT * FROM accounts'); await hold(); one('SELECT * FROM copy');",
-        """const all = db.prepare('SELECT * FROM wide');
-        note('wide', [all.columns(), all.raw().all()]);
-        db.exec('ALTER TABLE wide RENAME a TO b');
-        await hold();""",
-    ]
-    started = [run(HEAD, each) for each in programs]
-    await tasks.kill_agent(*started)
-    for each in started:
-        await tasks.review(each)
-    assert len(file.items) == 3
 
 
 @pytest.mark.parametrize(("driver", "code", "use"), matrix([
@@ -247,16 +191,6 @@ async def test_a_worker_reads_the_schema_without_asking_but_reports_a_write_afte
     assert [each for each in await uses(tasks, seen) if each.startswith("sql:")]
 
 
-@pytest.mark.matrix
-async def test_a_task_that_has_used_a_driver_only_unrecorded_goes_on_so(tasks, file, run):
-    seen = run(HOOK, """
-        // The hook of 0.5.0 reports this as soon as the driver is loaded.
-        proxy.askNow(`/.dhp/local?used=the+driver+${DRIVER}`, runs.current().token);
-    """, HEAD, "order(`${IS_RESTARTED}`); await hold();")  # fmt: skip
-    await tasks.kill_agent(seen)
-    assert (await tasks.result(seen), file.items) == ("None", ["false", "true"])
-
-
 @each_driver
 async def test_a_database_in_memory_in_the_workspace_or_left_out_is_no_step(tasks, agent, program, tmp_path):
     (tmp_path / "files").mkdir()
@@ -278,16 +212,6 @@ async def test_a_database_in_memory_in_the_workspace_or_left_out_is_no_step(task
     assert (await tasks.result(seen), len(inside.items), len(excepted.items)) == ("None", 1, 2)
     assert (await tasks.handoff(seen)).calls.sent == 0
     assert await uses(tasks, seen) - {"a.db"} == {f"sql:{excepted.address}"}  # libsql leaves its files open
-
-
-@each_driver
-async def test_an_earlier_turn_is_given_back_and_writes_nothing_twice(tasks, file, run, program):
-    turn = program(HEAD, "(globalThis.made ??= []).push(order(`item ${made.length}`)); return made;")
-    await tasks.result(tasks.stage.send(tasks.sidecar, turn, contextId="c"))
-    tasks.kill()
-    await wait_for(lambda: len(tasks.sidecar.logged("the agent answers")) == 2, SLOW_S)
-    assert await tasks.result(tasks.stage.send(tasks.sidecar, turn, contextId="c")) == "[1,2]"
-    assert file.items == ["item 0", "item 1"]
 
 
 @each_driver

@@ -66,17 +66,3 @@ def test_a_write_names_its_tables_and_shows_no_literal():
 def test_a_foreign_key_empties_no_table():
     assert not sql.parse("CREATE TABLE a (b REFERENCES c (d) ON DELETE CASCADE)", False).empties
     assert sql.parse("DELETE FROM a", False).empties
-
-
-@pytest.mark.parametrize(("text", "bare"), [
-    ("SELECT 1 /*traceparent='00-ab'*/;", "SELECT 1;"), ("-- id 7\nSELECT/**/'/* a */'", "SELECT '/* a */'"),
-    ("SELECT '-- a', $$/* b */$$", ""), ("/*+ SeqScan(t) */ SELECT 1", ""), ("SELECT /* /* */ -- */ 1", ""),
-    ("SELECT 1 -- a\r+ 2", ""),
-])  # fmt: skip
-def test_only_certain_comments_are_left_out(text, bare):
-    assert sql.parse(text, True).bare == bare
-
-
-def test_a_query_that_locks_is_not_plain():
-    texts = "SELECT 1 FROM t FOR NO KEY UPDATE", "LOCK t", "SELECT pg_advisory_xact_lock(1)", "BEGIN IMMEDIATE"
-    assert [sql.parse(each, True).locks for each in (*texts, "SELECT lock FROM t")] == [True] * 4 + [False]

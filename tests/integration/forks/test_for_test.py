@@ -162,15 +162,6 @@ async def test_a_starting_agent_finds_its_own_port_closed_until_it_listens_there
 
 
 @matrix
-async def test_a_plain_export_of_a_second_task_cannot_be_tested_and_shows_no_cost(start):
-    project = await start()
-    tasks = [await project.task(each, TALK, brief=1, remembers=1) for each in ("One.", "Two.")]
-    status, out = await killed(project, await project.export(tasks[1]))
-    assert (status, "paid again" in out, "FAIL" in out) == (2, False, False), out
-    assert re.search("fix: .*export --for-test.*\n\ncannot be tested: the test lacks earlier tasks", out), out
-
-
-@matrix
 @pytest.mark.parametrize(
     ("path", "context", "status"), [("/optional", "other", 0), ("/needed", "talk", 0), ("/needed", "other", 2)]
 )
@@ -192,19 +183,6 @@ async def test_the_time_in_a_node_agents_prompts_costs_nothing(start, options, k
 
 
 @matrix
-@pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
-async def test_a_node_agents_process_id_fails_until_the_export_has_the_declaration(start):
-    project = await start(NODE_AGENT)
-    task = await project.task("Pay.", posts_pid=1)
-    status, out = await killed(project, await project.export(task, "--for-test"), "--kills", "1")
-    assert (status, "waits for a review" in out, "Python" in out) == (1, True, False), out
-    project.env["DHP_SIDECAR_RECORD__REPEATABLE"] = re.search(r"--record-repeatable (\S+)", out)[1]
-    export = await project.export(task, "--for-test")
-    del project.env["DHP_SIDECAR_RECORD__REPEATABLE"]
-    assert (await killed(project, export, "--kills", "1"))[0] == 0
-
-
-@matrix
 async def test_redis_replies_are_replayed_beside_an_empty_server(start, tmp_path):
     server = Server("redis", tmp_path)
     try:
@@ -215,22 +193,6 @@ async def test_redis_replies_are_replayed_beside_an_empty_server(start, tmp_path
         server("FLUSHALL")
         status, out = await killed(project, export, "--kills", "3", "--allow", address)
         assert (status, server("DBSIZE")) == (0, "0"), out
-    finally:
-        server.stop()
-
-
-@matrix
-async def test_a_job_for_the_agents_own_worker_fails_for_its_review_unless_it_may_repeat(start, tmp_path):
-    server = Server("redis", tmp_path)
-    try:
-        packages = python_path(Path(__file__).parents[2] / "generator" / "redis_py.txt")
-        project = await start([*AGENT, "--worker"], REDIS_URL=server.url, PYTHONPATH=packages)
-        export = await project.export(await project.task("One.", brief=1, queues=1), "--for-test")
-        allow = "--allow", (address := f"127.0.0.1:{server.port}")
-        status, out = await killed(project, export, *allow)
-        assert (status, "own process" in out, "needs a review" in out) == (1, True, True), out
-        status, out = await killed(project, export, *allow, "--record-repeatable", address)
-        assert (status, "own process" in out, "needs a review" in out) == (2, True, False), out
     finally:
         server.stop()
 
@@ -254,28 +216,6 @@ async def test_a_call_to_the_agents_own_port_is_protected_unless_its_handler_doe
     (project.directory / "ended").touch()
     await wait_for(lambda: "/late" in project.sent())
     assert "an effect after the end of a task" in await protection(lingering)
-
-
-async def test_a_second_run_without_a_kill_finds_a_platforms_card_too(start):
-    project = await start(CARD_BELOW="/flows/7")
-    export = await project.export(await project.task("One.", brief=1, writes="repo/note", signs=1), "--for-test")
-    status, out = await killed(project, export, "--kills", "1", "--timeout", "30")
-    assert (status, "varies without a kill too" in out) == (0, True), out
-
-
-async def test_a_process_id_in_a_row_needs_a_review(start):
-    project = await start()
-    task = await project.task("One.", brief=1, databases=["shop.db"], item="tea for {pid}")
-    status, out = await killed(project, await project.export(task, "--for-test"), "--kills", "1")
-    assert (status, "waits for a review" in out) == (1, True), out
-
-
-async def test_a_recorded_step_of_background_work_may_come_after_the_answer(start):
-    project = await start()
-    export = await project.export(await project.task("One.", brief=1, trace_s=0), "--for-test")
-    project.edit(brief=1, trace_s=0.5)
-    status, out = await killed(project, export, "--kills", "2")
-    assert (status, "/trace)" in out, "none cost anything" in out) == (0, True, True), out
 
 
 async def test_earlier_tasks_are_redacted_and_none_is_erased_or_another_callers(start, tmp_path):

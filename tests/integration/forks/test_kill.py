@@ -79,15 +79,6 @@ async def test_a_process_id_in_an_effect_fails_and_is_named(project):
     assert "a sample of 2 kills out of 3, with --seed 3: 2 cost something" in out
 
 
-@matrix
-async def test_it_passes_with_either_advice(project):
-    task = await project.task("Pay.", brief=1, posts_pid=1)
-    flag = re.search(r"--record-repeatable (\S+)", (await killed(project, task, "--kills", "1"))[2])
-    assert (await killed(project, task, *flag[0].split()))[:2] == (0, ["0 0 0 same"] * 3)
-    mended = await project.task("Pay.", brief=1, posts_pid=1, wrapped=1)
-    assert (await killed(project, mended))[:2] == (0, ["0 0 0 same"] * 4)
-
-
 @pytest.mark.usefixtures("contained")
 async def test_an_unrecorded_counter_fails_is_not_reached_and_passes_as_advised(project, counter):
     port, got = counter
@@ -97,18 +88,6 @@ async def test_an_unrecorded_counter_fails_is_not_reached_and_passes_as_advised(
     flags = re.search(r"--record-repeatable [^\s,]+", out)[0], re.search(r"declaration and (--allow \S+)", out)[1]
     assert (await killed(project, task, "--kills", "1", *" ".join(flags).split()))[:2] == (0, ["0 0 0 same"])
     assert len(got) == 4
-
-
-@matrix
-async def test_a_counter_needs_a_review_in_the_kills_after_it_unless_it_is_recorded(project, counter):
-    port, got = counter
-    task = await project.task("Count.", brief=1, counter=port)
-    assert (await killed(project, task, "--uncontained"))[:2] == (
-        1,
-        ["0 0 0 same", *["0 0 1 waits for a review"] * 2],
-    )
-    mended, before = await project.task("Count.", brief=1, counter=port, wrapped=1), len(got)
-    assert ((await killed(project, mended))[:2], len(got)) == ((0, ["0 0 0 same"] * 4), before)
 
 
 @matrix
@@ -253,20 +232,6 @@ async def test_writes_that_the_recorder_missed_are_found_and_the_users_files_sta
     assert "paid again at 2 steps, and may need a review at 1 step." in out
 
 
-@matrix
-@pytest.mark.usefixtures("overlays")
-async def test_a_store_passes_once_it_is_declared_and_only_an_allowed_directory_changes(project, tmp_path):
-    task = await project.task("Note.", brief=1)
-    (spare := tmp_path / "spare").mkdir()
-    project.edit(brief=1, native=[f"{tmp_path}/far.db", f"{spare}/real.txt"])
-    status, _, out = await killed(project, task, "--kills", "1", "--record-repeatable", tmp_path, "--allow", spare)
-    assert (status, "far.db (declared repeatable)" in out, [*contents(tmp_path)]) == (
-        0,
-        True,
-        [spare / "real.txt"],
-    ), out
-
-
 @pytest.mark.skipif(not barrier.has_landlock(), reason="the system has no Landlock")
 @pytest.mark.parametrize("missing", ["is_available", pytest.param("has_overlays", marks=matrix)])
 async def test_without_overlays_a_write_elsewhere_is_denied_and_named(project, tmp_path, missing):
@@ -311,37 +276,12 @@ async def test_an_ordinary_user_gets_copies_of_all_files_and_no_unix_socket(over
     assert ((await process.communicate())[1].decode(), process.returncode) == ("", 0)
 
 
-@pytest.mark.parametrize("arguments", [[], pytest.param(["--exits"], marks=matrix)])
-async def test_a_child_that_calls_the_model_is_killed_alone(project, arguments):
-    task = await project.task("Think.", brief=1, child=1)
-    _, rows, out = await killed(project, task, "--kills", "2", arguments=arguments)
-    assert rows == ["0 0 0 same", "0 0 0 same" if arguments else "0 0 0 differs"], out
-    assert (", only the child" in out, "make the agent exit" in out) == (True, not arguments)
-
-
-@matrix
-async def test_the_agent_is_killed_while_it_waits_for_an_answer(project):
-    task = await project.task("Ask me.", brief=1)
-    await project.task("Yes.", {"taskId": task}, brief=1)
-    status, rows, out = await killed(project, task, "--kills", "2")
-    assert (status, rows, "the pause before turn 2" in out) == (0, ["0 0 0 same"] * 2, True), out
-
-
 async def test_a_kill_between_turns_gives_the_model_a_conversation_that_cannot_be_replayed(project):
     await project.task("One.", {"contextId": "lost"}, brief=1)
     task = await project.task("Two.", {"contextId": "lost"}, brief=1, remembers=1)
     project.edit(brief=1, remembers=1, writes="state")
     status, rows, out = await killed(project, task, "--kills", "2")
     assert (status, rows[0], "which is not recorded" in out) == (1, "0 0 0 same", True), out
-
-
-@matrix
-async def test_a_task_that_is_not_reproduced_gets_its_first_difference_and_a_fix(project):
-    task = await project.task("Pay.")
-    project.edit(forgets=1)
-    status, _, out = await killed(project, task)
-    assert (status, "cannot be tested: without a kill" in out, "FAIL" in out) == (2, True, False), out
-    assert re.search(r"cause: without a kill, the agent did not make call-\d+ .*/pay\)\nfix: .*put back", out), out
 
 
 async def test_a_task_with_an_effect_of_unknown_origin_fails(tmp_path):

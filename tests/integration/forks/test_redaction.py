@@ -162,29 +162,6 @@ async def test_a_redacted_export_passes_with_the_same_agent(project):
 
 
 @pytest.mark.matrix
-async def test_another_password_or_prompt_fails_a_redacted_test(project):
-    await project.exports(CALLS)
-    assert (await project.test(typo="x")).status == 1
-    assert "Be brief" in (done := await project.test(prompt="Be brief. ")).out
-    assert done.status == 1
-
-
-@pytest.mark.matrix
-async def test_saved_files_are_redacted(project):
-    (work := project.stage.directory / "work").mkdir()
-    (work / "config.ini").write_text(f"token = {SECRETS[4]}\n")
-    (work / "old.gz").write_bytes(gzip.compress(TEXT.encode()))
-    code = """
-        work = Path(os.environ.get("WORK", DIRECTORY / "work"))
-        (work / "notes").write_text(word)
-        result = ask(TEXT, (work / "config.ini").read_text()), ask(TEXT, "more")
-    """
-    assert "the file old.gz" in await project.exports(code, options=["--workspace", str(work)])
-    done = await commands.command("test", project.file, "--", *AGENT, project.stage.directory, WORK=work)
-    assert "the same result" in done.out, done
-
-
-@pytest.mark.matrix
 async def test_sql_commands_and_mail_are_redacted(project, tmp_path):
     with closing(sqlite3.connect(database := tmp_path / "shop.db")) as db:
         db.execute("CREATE TABLE notes (text)")

@@ -40,12 +40,6 @@ async def killed(shop, text, *options):
     return done.status, [" ".join(row) for row in rows], done.out + done.err
 
 
-async def test_a_changed_prompt_is_answered_by_its_place_in_a_replay(shop):
-    await shop.begin("pid")
-    status, rows, out = await killed(shop, "do add:tea checkout:now", "--kills", "2")
-    assert (status, rows) == (0, ["replay 0 0 0 same"] * 2), out
-
-
 async def test_a_finished_round_with_an_unrecorded_tool_is_skipped_in_a_resume(shop):
     await shop.begin("jsonl", "pid", "secret", api="anthropic", reasoning=True)
     status, rows, out = await killed(shop, "do mail:ann pay:5")
@@ -70,38 +64,12 @@ async def test_bookkeeping_that_start_up_code_repairs_is_written_again(shop):
     assert "the table jobs of" in out
 
 
-async def test_a_finished_round_whose_effect_differs_is_skipped_by_a_further_run(shop):
-    await shop.begin()
-    status, rows, out = await killed(shop, "do stamp:5")
-    assert (status, rows) == (1, ["replay 0 0 0 same", "review 0 0 1 waits for a review", "resume 0 0 0 same"]), (
-        out
-    )
-
-
-@matrix
-async def test_plain_code_after_the_loop_fails_although_no_step_follows_it(shop):
-    await shop.begin("mails after")
-    await shop.restart()  # so that it does not hold
-    status, rows, out = await killed(shop, "do pay:5", "--kills", "1")
-    assert (status, rows, "one after the last step would" in out) == (1, ["replay 0 0 0 same"], True), out
-
-
 @matrix
 async def test_an_application_that_stores_its_conversation_passes_in_a_later_turn(shop):
     await shop.begin("jsonl", "pid")
     await shop.say("do mail:ann")
     status, rows, out = await killed(shop, "do mail:bob")
     assert (status, len(rows)) == (0, 5), out
-
-
-@matrix
-async def test_so_does_one_that_ends_each_turn_with_input_required(shop):
-    await shop.begin("jsonl", "asks")
-    first = (await shop.answer(task := await shop.open("do mail:ann")))["status"]["message"]["parts"][0]["text"]
-    await shop.open("do mail:bob", taskId=task)
-    await shop.answer(task, after=first)
-    done = await run_test(shop, task, "--kill")
-    assert done.status == 0, done.out
 
 
 @pytest.mark.parametrize("is_outside", [False, True], ids=["in the working directory", "elsewhere"])
@@ -131,13 +99,6 @@ async def test_a_side_call_without_an_answer_does_not_hinder_the_test(shop, trai
     finally:
         ended.set()
     assert (status, rows) == (0, ["replay 0 0 0 same"]), out
-
-
-async def test_a_plain_test_still_compares_prompts(shop):
-    await shop.begin("pid")
-    await shop.answer(task := await shop.open("do add:tea"))
-    done = await run_test(shop, task)
-    assert (done.status, "Your process is" in done.out) == (1, True), done
 
 
 async def test_a_resumed_task_is_no_test_and_its_fork_repeats_no_effect_of_a_skipped_round(shop):

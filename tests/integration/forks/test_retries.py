@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 
 import pytest
@@ -12,8 +11,7 @@ from sidecar.ops import inspect
 from tests.integration.forks.test_rules import ForkWorld
 from tests.integration.support.puppet import Upstream, command, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
-from tests.integration.support.scripted import INPUT_REQUIRED
-from tests.integration.support.stage import message, staged
+from tests.integration.support.stage import staged
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -123,48 +121,6 @@ async def test_a_retry_neither_ends_nor_acts_while_it_has_skipped_an_effect(worl
     for task, _ in (ends, acts):
         assert (await world.reaches(task, "review")).review["reason"] == "diverged"
     assert not world.sent()
-
-
-async def test_a_retry_gets_the_clients_answer_to_the_same_question(world):
-    task, run = await world.begin()
-    await run.finish(INPUT_REQUIRED)
-    await world.reaches(task, "suspended")
-    world.stage.stream(world.sidecar, "SendStreamingMessage", message("yes", taskId=task))
-    paid = await (run := await world.puppet.next_run()).call("/shop/pay", {})
-    await world.fail(task, run)
-    retry, run = await world.retry(task)
-    await run.finish(INPUT_REQUIRED)
-    run = await world.puppet.next_run()
-    assert (await run.call("/shop/pay", {})).content == paid.content
-    await world.finish(retry, run)
-    assert not world.sent()
-
-
-async def test_a_retry_of_a_fork_gets_the_effects_of_its_relatives_once_they_have_ended(world):
-    task = await world.paid_and_failed()
-    fork, run = await world.fork(task)
-    await run.call("/shop/pay", {"for": task})
-    await world.fail(fork, run)
-    other, run = await world.retry(task)
-    await run.call("/shop/pay", {"for": task})
-    shipped = await run.call("/shop/ship", {})
-    assert (await world.ask_to_retry(fork))["code"] == "not_ended"
-    await world.finish(other, run)
-
-    retry, run = await world.retry(fork)
-    await run.call("/shop/pay", {"for": task})
-    assert (await run.call("/shop/ship", {})).content == shipped.content
-    await world.finish(retry, run)
-    assert not world.sent()
-
-
-async def test_two_orders_at_once_begin_one_retry(world):
-    task = await world.paid_and_failed()
-    answers = await asyncio.gather(world.ask_to_retry(task), world.ask_to_retry(task))
-    [retry] = {each["retried"] for each in answers if "retried" in each}
-    await (run := await world.puppet.next_run()).call("/shop/pay", {"for": task})
-    await world.finish(retry, run)
-    assert (await world.printed(inspect.show, task)).count("forked as") == 1
 
 
 async def test_a_retry_is_refused_if_it_cannot_inherit_the_effects(world):

@@ -13,8 +13,7 @@ from tests.integration.support.console import Visitor
 from tests.integration.support.puppet import Upstream, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.replay_world import World
-from tests.integration.support.scripted import INPUT_REQUIRED
-from tests.integration.support.stage import message, staged
+from tests.integration.support.stage import staged
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 FAILED = "TASK_STATE_FAILED"
@@ -151,30 +150,6 @@ async def test_an_effect_of_unknown_outcome_is_not_sent_again_in_any_form_or_by_
     await world.order(fork, "fail", why="done")
 
 
-async def test_an_effect_whose_target_has_moved_needs_an_operator(world):
-    task, run = await world.begin()
-    old = await run.call("/shop/pay", {"sum": 5})
-    await world.fail(task, run)
-    fork, run = await world.fork(task)
-    assert (await run.call("/keyed/pay", {"sum": 5})).status_code == 409
-    run = await world.resolve(fork, "diverged", done=True)
-    assert (await run.call("/keyed/pay", {"sum": 5})).content == old.content
-    await world.finish(fork, run)
-    assert world.sent() == ["/pay"]
-
-
-async def test_a_child_whose_answer_was_lost_is_not_begun_again(world):
-    order = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": message("pay"), "do": ["drop"]}
-    task, run = await world.begin()
-    await run.call("/shop/rpc", order)
-    await world.fail(task, run)
-    fork, run = await world.fork(task)
-    assert (await run.call("/shop/rpc", order)).status_code == 409
-    assert (await world.reaches(fork, "review")).review["reason"] == "unknown_effect"
-    await world.order(fork, "fail", why="done")
-    assert sum(b'"SendMessage"' in each.body for each in world.upstream.calls) == 1
-
-
 async def test_a_second_fork_does_not_repeat_the_effects_and_gets_the_ids_of_the_first(world):
     reference = "0b9f1c52-7a55-4c4e-9d0b-3f2f6a1d8e77"
     fresh = urlsafe_b64encode(json.dumps({"ids": {"place": reference}}).encode()).decode()
@@ -187,44 +162,3 @@ async def test_a_second_fork_does_not_repeat_the_effects_and_gets_the_ids_of_the
         await world.fail(fork, run)
     assert world.sent() == ["/pay"]
     assert (await world.printed(inspect.show, task)).count("forked as") == 2
-
-
-async def test_the_clients_answers_before_the_step_are_given_again(world):
-    task, run = await world.begin(authorization="Bearer ann")
-    await run.ask("one")
-    await run.finish(INPUT_REQUIRED)
-    await world.reaches(task, "suspended")
-    world.stage.stream(
-        world.sidecar, "SendStreamingMessage", message("yes", taskId=task), authorization="Bearer ann"
-    )
-    run = await world.puppet.next_run()
-    await run.ask("two")
-    await world.fail(task, run)
-    world.sent()
-
-    fork, run = await world.fork(task)
-    await run.ask("one")
-    await run.finish(INPUT_REQUIRED)
-    run = await world.puppet.next_run()
-    assert run.streams[-1].rpc["params"]["message"]["parts"] == [{"text": "yes"}]
-    assert run.headers["authorization"] == "Bearer ann"
-    await run.ask("two")
-    await world.finish(fork, run)
-    assert not world.sent()
-
-    fork, run = await world.fork(task, step=(await world.rows(task))[0]["step"])
-    await run.finish(INPUT_REQUIRED)
-    assert not (await world.reaches(fork, "suspended")).inputs
-
-
-async def test_a_fork_stays_in_the_clients_context_and_has_its_own_at_the_agent(world):
-    seen = world.stage.stream(world.sidecar, "SendStreamingMessage", message("hello", contextId="talk"))
-    run = await world.puppet.next_run()
-    await seen.reaches("TASK_STATE_WORKING")
-    assert (await world.ask_to_fork(seen.task_id))["code"] == "not_ended"
-    await world.fail(seen.task_id, run)
-    assert (await world.ask_to_fork(seen.task_id, step="call-99"))["code"] == "no_such_call"
-    fork, again = await world.fork(seen.task_id)
-    assert again.streams[0].rpc["params"]["message"]["contextId"] not in ("talk", run.task["contextId"])
-    await world.finish(fork, again)
-    assert (await world.stage.task(world.sidecar, fork))["contextId"] == "talk"

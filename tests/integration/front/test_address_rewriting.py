@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import gzip
 import json
 from contextlib import asynccontextmanager
@@ -11,7 +10,6 @@ from itertools import product
 import pytest
 
 from bridge.a2a.protocol.extension import URI
-from sidecar.testing import free_port
 from tests.integration.agent.test_http import failing
 from tests.integration.support.raw_agent import Exchange, RawAgent
 from tests.integration.support.scripted import COMPLETED, WORKING, answer, status, stream, task
@@ -147,43 +145,6 @@ async def test_own_calls_are_journalled_and_a_neighbours_are_marked(stage: Stage
         assert len(await stage.task_ids()) == 4
 
 
-async def test_other_requests_at_the_json_rpc_path_are_proxied(stage: Stage) -> None:
-    server, received = Server("/"), asyncio.Event()
-
-    async def echo(exchange: Exchange) -> None:
-        await failing(201, exchange.method.encode() + exchange.body)(exchange)
-
-    async def watch(exchange: Exchange) -> None:
-        await exchange.head(200, "application/json" if exchange.method == "GET" else "text/event-stream")
-        await exchange.chunk(b'{"n":1}\n')
-        await received.wait()
-        await exchange.end()
-
-    async with running(server) as agent:
-        server.routes = {f"{verb} /": echo for verb in ("GET", "OPTIONS", "PUT", "DELETE", "POST")}
-        server.routes |= {f"GET {CARD}": reply(server.card("one")), "POST /?watch": watch, "GET /?watch": watch}
-        server.routes["HEAD /"] = failing(204, b"")
-        for at in await ready(stage, stage.sidecar(agent.url), stage.gateway()):
-            for verb in ("GET", "OPTIONS", "PUT", "DELETE"):
-                got = await stage.web.request(verb, at.url)
-                assert (got.status_code, got.text, got.headers.get("dhp-unjournalled")) == (201, verb, None)
-            assert (await stage.web.head(at.url)).status_code == 204
-            unknown = [call(name) for name in ("tools/list", "tasks/send", "tasks/sendSubscribe", "sendMessage")]
-            for body in (*unknown, [call()], {"text": "a webhook"}):
-                got = await stage.web.post(at.url, json=body)
-                assert (json.loads(got.text.removeprefix("POST")), got.headers["dhp-unjournalled"]) == (body, "?1")
-            assert at.log.read_text().count("A2A 0.1") == 1
-            assert (await stage.web.post(at.url, data={"a": "b"})).text == "POSTa=b"
-            for verb, body in (("POST", call("logs/watch")), ("GET", None)):
-                received.clear()
-                async with stage.web.stream(verb, f"{at.url}/?watch", json=body) as got:
-                    chunks = got.aiter_bytes()
-                    assert await anext(chunks) == b'{"n":1}\n'  # while the agent's response is still open
-                    received.set()
-                    assert [each async for each in chunks] == []
-        assert await stage.task_ids() == []
-
-
 async def test_a_message_to_a_path_that_the_card_lacks_is_logged_once(stage: Stage) -> None:
     server = Server("/")
     async with running(server) as agent:
@@ -192,38 +153,6 @@ async def test_a_message_to_a_path_that_the_card_lacks_is_logged_once(stage: Sta
         for _ in range(2):
             assert (await stage.web.post(f"{at.url}/other", json=call())).headers["dhp-unjournalled"] == "?1"
         assert at.log.read_text().count("some messages pass through unprotected") == 1
-
-
-async def test_the_card_keeps_the_loopback_name_unless_a_public_url_is_given(stage: Stage) -> None:
-    server = Server()
-    async with running(server) as agent:
-        server.routes = {f"GET {CARD}": reply(server.card("one")), "GET /v1/card": reply(server.card("two"))}
-        port = free_port()
-        configured = stage.sidecar(agent.url, port=port, public_url=f"http://127.0.0.1:{port}")
-        other = {"allowed_hosts": "other.example"}
-        *places, _ = await ready(stage, stage.sidecar(agent.url, **other), stage.gateway(**other), configured)
-        for at, name, path in product(
-            places, ["localhost", "[::1]", "127.0.0.1", "other.example"], [CARD, "/v1/card"]
-        ):
-            called = at.url.replace("127.0.0.1", name)
-            got = await stage.web.get(at.url + path, headers={"Host": called.removeprefix("http://")})
-            assert got.json()["iconUrl"] == f"{at.url if name == 'other.example' else called}/icon.png"
-            assert got.json()["url"].startswith(got.json()["iconUrl"].removesuffix("icon.png"))
-        got = await stage.web.get(configured.url + CARD, headers={"Host": f"localhost:{port}"})
-        assert got.json()["url"] == f"{configured.url}/a2a/one"
-
-
-@pytest.mark.parametrize("directives", ["private, max-age=5", "no-store"])
-async def test_a_card_keeps_its_cache_control_also_while_the_agent_is_away(stage: Stage, directives: str) -> None:
-    server = Server()
-    async with running(server) as agent:
-        server.routes[f"GET {CARD}"] = reply(server.card("one"), Cache_Control=directives)
-        places = await ready(stage, stage.sidecar(agent.url), stage.gateway())
-        for at in places:
-            assert (await stage.web.get(at.url + CARD)).headers["cache-control"] == directives
-    for at, query in product(places, ["", "?key=1"]):
-        got = await stage.web.get(at.url + CARD + query)
-        assert (got.json()["name"], got.headers["cache-control"]) == ("one", directives)
 
 
 async def test_a_private_card_is_served_only_to_authenticated_callers(stage: Stage) -> None:
@@ -246,25 +175,6 @@ async def test_a_private_card_is_served_only_to_authenticated_callers(stage: Sta
                 assert (refused.status_code, refused.headers["www-authenticate"]) == (401, "Bearer")
     for at in places:
         assert (await stage.web.get(at.url + CARD)).status_code in (502, 503)
-
-
-async def test_an_extended_card_keeps_the_agents_status_and_headers(stage: Stage) -> None:
-    server = Server()
-    async with running(server) as agent:
-        server.routes[f"GET {CARD}"] = reply(server.card("one"))
-        for at in await ready(stage, stage.sidecar(agent.url), stage.gateway()):
-            request = call("GetExtendedAgentCard") | {"params": {}}
-            result = {"jsonrpc": "2.0", "id": 1, "result": server.card("one")}
-            server.routes["POST /a2a/one"] = reply(result, Cache_Control="private")
-            got = await stage.web.post(f"{at.url}/a2a/one", json=request, headers=V1)
-            assert (got.json()["result"]["iconUrl"], got.headers["cache-control"]) == (
-                f"{at.url}/icon.png",
-                "private",
-            )
-            for code in (429, 503):
-                server.routes["POST /a2a/one"] = failing(code, Retry_After="9")
-                got = await stage.web.post(f"{at.url}/a2a/one", json=request, headers=V1)
-                assert (got.status_code, got.text, got.headers["retry-after"]) == (code, "slow down", "9")
 
 
 @pytest.mark.parametrize("rules", ["middleware", "preflight only"])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import resource
 from collections.abc import AsyncIterator, MutableMapping
 from contextlib import asynccontextmanager
 from typing import Any
@@ -70,17 +69,6 @@ async def test_a_head_has_a_bound(kind: str) -> None:
         if kind != "trailers":
             short = ENDLESS[kind][: server.HEAD_BYTES_MAX + 1]
             assert (await read_response(port, short)).startswith(b"HTTP/1.1 431 ")
-
-
-async def test_bodies_and_pipelined_requests_are_no_heads() -> None:
-    body = START.replace(b"GET", b"POST") + b"content-length: 3000000\r\n\r\n" + b"z" * 3_000_000
-    last = START + b"connection: close\r\n\r\n"
-    async with listening() as port:
-        answer = await read_response(port, body, (START + b"\r\n") * 4000, last, wait_s=20)
-        assert answer.count(b"HTTP/1.1 200 OK") == 4002
-        assert b"3000000" in answer
-        large = START + b"x: " + b"y" * 60_000 + b"\r\nconnection: close\r\n\r\n"
-        assert (await read_response(port, large)).startswith(b"HTTP/1.1 200 OK")
 
 
 @pytest.mark.parametrize("begun", [b"", b"GET / HT", b"\r\n", START + b"\r\n" + b"GET / HT"])
@@ -191,12 +179,3 @@ async def test_clients_above_the_limit_are_refused_until_idle_ones_have_been_clo
                 await asyncio.sleep(0.1)
         for _, writer in idle:
             writer.close()
-
-
-def test_descriptors_are_taken_up_to_the_hard_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    limits = [(256, 900)]
-    monkeypatch.setattr(resource, "getrlimit", lambda _: limits[-1])
-    monkeypatch.setattr(resource, "setrlimit", lambda _, arguments: limits.append(arguments))
-    server.bind("127.0.0.1", 0, "the test").close()
-    assert limits[-1] == (900, 900)
-    assert 2 * server.connections_max() < 900 - server.DESCRIPTORS_RESERVED

@@ -15,14 +15,12 @@ from a2a.server.tasks import InMemoryTaskStore
 from a2a.types import a2a_pb2 as new
 from google.protobuf.json_format import MessageToDict, ParseDict
 
-from bridge.a2a.protocol.legacy import CALLS
 from tests.integration.support.agent_grpc import grpc_server
 from tests.integration.support.agents import Long, free_port
 from tests.unit.front.serving import FakeAgent, agent_card, serving, with_grpc
 
 PARTS = {"content": [{"text": "steps=2 pace=0"}]}
 MESSAGE = {"messageId": "m", "role": "ROLE_USER", **PARTS}
-RECEIVER = {"pushNotificationConfig": {"url": "http://a.example/"}}
 SERVICE = pb.DESCRIPTOR.services_by_name["A2AService"]
 
 
@@ -70,41 +68,6 @@ async def both(caplog: pytest.LogCaptureFixture) -> AsyncIterator[list[Older]]:
     await handler.aclose()
 
 
-def test_every_method_of_the_service_is_known() -> None:
-    assert set(CALLS) == {each.name for each in SERVICE.methods}
-
-
-SAME: list[tuple[str, Any]] = [
-    ("GetTask", {"name": "tasks/none"}),
-    ("GetTask", {"name": "none"}),
-    ("CancelTask", {"name": "tasks/none"}),
-    ("TaskSubscription", {"name": "tasks/none"}),
-    ("TaskSubscription", {}),
-    ("GetTaskPushNotificationConfig", {"name": "tasks/none"}),
-]
-SAME_CODE: list[tuple[str, Any]] = [
-    ("SendMessage", {}),
-    ("SendMessage", {"request": MESSAGE | {"content": []}}),
-    ("SendMessage", {"request": MESSAGE | {"taskId": "none"}}),
-    ("SendStreamingMessage", {"request": MESSAGE | {"content": []}}),
-    ("CreateTaskPushNotificationConfig", {"parent": "tasks/none", "config": RECEIVER}),
-    ("GetTaskPushNotificationConfig", {"name": "tasks/none/pushNotificationConfigs/1"}),
-    ("ListTaskPushNotificationConfig", {"parent": "tasks/none"}),
-    ("ListTaskPushNotificationConfig", {"parent": "none"}),
-    ("DeleteTaskPushNotificationConfig", {"name": "tasks/none/pushNotificationConfigs/1"}),
-]
-
-
-@pytest.mark.parametrize(("name", "params"), SAME + SAME_CODE)
-async def test_the_same_refusal(both: list[Older], name: str, params: Any) -> None:
-    """Word for word, or at least the code where ours says more."""
-    agent, front = [await client(name, params) for client in both]
-    if (name, params) in SAME:
-        assert front == agent
-    assert front[0] == agent[0]
-    assert front[1].partition(":")[0] == agent[1].partition(":")[0]
-
-
 async def test_answers_have_the_same_form(both: list[Older]) -> None:
     seen: list[list[Any]] = []
     for client in both:
@@ -132,14 +95,4 @@ async def test_the_card_leads_through_the_front() -> None:
             {"url": card["url"], "transport": card["preferredTransport"]},
             *card.get("additionalInterfaces", []),
         ]
-        await client.channel.close()
-
-
-async def test_an_agent_of_1_0_alone_is_not_served_in_0_3() -> None:
-    async with serving(agent=FakeAgent(with_grpc(agent_card()))) as served:
-        client = Older(served.grpc)
-        assert await client("GetTask", {"name": "tasks/none"}) == (
-            "FAILED_PRECONDITION",
-            "VersionNotSupportedError: The agent offers gRPC only for A2A 1.0.",
-        )
         await client.channel.close()

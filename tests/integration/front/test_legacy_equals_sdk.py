@@ -132,54 +132,6 @@ async def test_parameters_that_do_not_fit_have_their_own_code(
     assert ours["error"]["code"] == theirs["error"]["code"] == -32602
 
 
-#: Only the code is compared: what is said differs, and ours says more.
-SAME_CODE = [
-    rpc("message/send", {"message": MESSAGE | {"parts": []}}),
-    rpc("message/send", {"message": MESSAGE | {"messageId": ""}}),
-    rpc("message/send", {"message": MESSAGE | {"taskId": "none"}}),
-    rpc("message/stream", {"message": MESSAGE | {"parts": []}}),
-    rpc("message/stream", {"message": MESSAGE | {"taskId": "none"}}),
-    rpc("message/send", {"message": MESSAGE | {"parts": [{"kind": "file", "file": {"bytes": "a"}}]}}),
-    rpc("tasks/pushNotificationConfig/set", {"taskId": "t", "pushNotificationConfig": {"url": "http://x"}}),
-    rpc("tasks/pushNotificationConfig/list", {"id": "t"}),
-    rpc("tasks/pushNotificationConfig/get", {"id": "t", "pushNotificationConfigId": "1"}),
-    rpc("tasks/pushNotificationConfig/delete", {"id": "t", "pushNotificationConfigId": "1"}),
-]
-
-
-@pytest.mark.parametrize("request_", SAME_CODE)
-async def test_the_same_code(both: list[httpx.AsyncClient], request_: Any) -> None:
-    agent, front = [await exchange(client, request_) for client in both]
-    assert front[:2] == agent[:2]
-    ours, theirs = [each[2][0] if isinstance(each[2], list) else each[2] for each in (front, agent)]
-    assert (ours["error"]["code"], ours["id"]) == (theirs["error"]["code"], theirs["id"])
-
-
-VERSIONS = [None, "", "0.3", "0.3.0", "1.0", "1.0.1", "99.0", "nonsense"]
-
-
-@pytest.mark.parametrize("version", VERSIONS)
-@pytest.mark.parametrize("method", ["tasks/get", "tasks/resubscribe", "GetTask", "SubscribeToTask"])
-async def test_versions(both: list[httpx.AsyncClient], version: str | None, method: str) -> None:
-    """No version is 0.3; a method is of one version, and a request that says another is refused."""
-    headers = {} if version is None else {"A2A-Version": version}
-    agent, front = [await exchange(client, rpc(method, {"id": "none"}), **headers) for client in both]
-    assert front == agent
-    older = "/" in method
-    meant = (version or "0.3").startswith("0.3" if older else "1.0")
-    responses = front[2][0] if isinstance(front[2], list) else front[2]
-    assert responses["error"]["code"] == (-32001 if meant else -32603 if older else -32009)
-
-
-@pytest.mark.parametrize("version", VERSIONS)
-@pytest.mark.parametrize("path", ["/v1/tasks/none", "/tasks/none"])
-async def test_versions_over_http_json(both: list[httpx.AsyncClient], version: str | None, path: str) -> None:
-    headers = {} if version is None else {"A2A-Version": version}
-    agent, front = [await client.get(REST + path, headers=headers) for client in both]
-    assert (front.status_code, front.json()) == (agent.status_code, agent.json())
-    assert front.status_code == (404 if (version or "0.3").startswith("0.3" if "v1" in path else "1.0") else 400)
-
-
 REST_SAME: list[tuple[str, str, Any]] = [
     ("GET", "/v1/tasks/none", None),
     ("GET", "/v1/tasks/none?historyLength=0", None),

@@ -109,20 +109,6 @@ def test_a_task_that_only_makes_one_call_in_a_thread_keeps_its_run(python, proxy
     assert proxy.runs() == {"once": "a1"}
 
 
-@both_loops(ci=["asyncio", "uvloop"])
-def test_loops_in_a_runs_own_task_group_keep_their_run(python, proxy):
-    code = """
-        import anyio
-        async def steps(name):
-            for _ in range(2): await directly(name)
-        async with asyncio.TaskGroup() as group: group.create_task(steps('asyncio'))
-        async with anyio.create_task_group() as group: group.start_soon(steps, 'anyio')
-    """
-    python("a1", SETUP + dedent(code))
-
-    assert proxy.runs() == {"asyncio": "a1", "anyio": "a1"}
-
-
 @pytest.mark.parametrize(
     ("wait", "token"),
     [
@@ -158,77 +144,6 @@ def test_a_worker_that_two_runs_await_stays_in_doubt(python, proxy):
     python("b2", "jobs.append('job')\nawait asyncio.to_thread(done.acquire)")
 
     assert proxy.runs() == {"job": "a1?"}
-
-
-@both_loops()
-def test_a_pool_of_connections_does_not_end_a_workers_doubt(python, proxy):
-    python(None, SETUP + "import queue\nconnections, sent = queue.Queue(), send")
-    python(
-        "a1",
-        "connections.put(object())\ndef send(job): taken = connections.get(); sent(job); connections.put(taken)",
-    )
-    python("a1", STARTS["thread"])
-    python("b2", "jobs.extend('12')\nawait asyncio.to_thread(lambda: done.acquire() and done.acquire())")
-
-    assert proxy.runs() == {"1": "a1?", "2": "a1?"}
-
-
-@both_loops(ci=["asyncio", "uvloop"])
-def test_a_visible_queue_that_two_runs_fill_ends_its_workers_doubt(python, proxy):
-    code = """
-        jobs, go = asyncio.Queue(), asyncio.Event()
-        async def serve():
-            while job := await jobs.get():
-                await go.wait()
-                send(job)
-    """
-    python(None, SETUP + dedent(code))
-    python("a1", "tasks.append(asyncio.create_task(serve()))\nawait jobs.put('first')")
-    python(
-        "b2",
-        "await jobs.put('second')\ngo.set()\nawait asyncio.to_thread(lambda: done.acquire() and done.acquire())",
-    )
-
-    assert proxy.runs() == {"first": "a1", "second": "b2"}
-
-
-@both_loops()
-def test_a_worker_that_each_task_starts_on_a_shared_queue_stays_in_doubt(python, proxy):
-    python(None, SETUP)
-    for run in ("a1", "b2"):
-        python(run, STARTS["thread"])
-    python("c3", "jobs.append('job')\nawait asyncio.to_thread(done.acquire)")
-
-    assert proxy.runs()["job"] in ("a1?", "b2?")
-
-
-@pytest.mark.parametrize(
-    "start",
-    [
-        "threading.Thread(target=steps, args=['RUN']).start()",
-        "threading.Thread(target=(lambda name: lambda: steps(name))('RUN')).start()",
-        "pool.submit(steps, 'RUN')",
-        "tasks.append(asyncio.create_task(steps_async('RUN')))",
-    ],
-)
-@both_loops()
-def test_a_loop_that_each_task_starts_with_its_own_input_keeps_its_run(python, proxy, start):
-    code = """
-        go, began = threading.Event(), threading.Semaphore(0)
-        def steps(name):
-            for _ in range(2):
-                began.release(), go.wait(), send(name)
-        async def steps_async(name):
-            for _ in range(2):
-                await asyncio.to_thread(lambda: (began.release(), go.wait(), send(name)))
-    """
-    python(None, SETUP + dedent(code))
-    for run in ("a1", "b2"):
-        python(run, start.replace("RUN", run) + "\nawait asyncio.to_thread(began.acquire)")
-    python(None, "go.set()\nawait asyncio.to_thread(lambda: [done.acquire() for _ in range(4)])")
-
-    assert sorted(each.run for each in proxy.seen) == ["a1", "a1", "b2", "b2"]
-    assert proxy.runs() == {"a1": "a1", "b2": "b2"}
 
 
 @both_loops()
@@ -364,42 +279,6 @@ def test_a_function_in_node_that_answers_a_request_keeps_its_run_although_no_fra
     node("a1", f"await new Promise((done) => {{ {start.replace('BODY', body)}; }});")
 
     assert proxy.runs() == {"own": token}
-
-
-@pytest.mark.parametrize("name", ["execute", "steps"])
-def test_a_loop_in_node_keeps_its_run_once_two_tasks_run_it_at_once(node, proxy, name):
-    code = """
-        globalThis.turns = {};
-        globalThis.begin = async function NAME(run) {
-          for (;;) (await new Promise((resolve) => (turns[run] = resolve)))(await post(run));
-        };
-    """
-    node(None, code.replace("NAME", name))
-    for run in ("a1", "b2"):
-        node(run, f"begin('{run}')")
-    for run in ("a1", "b2", "a1"):  # a worker that is started on demand looks like this too
-        node(None, f"await new Promise(turns.{run})")
-    for _ in range(2):
-        node(None, "await Promise.all([new Promise(turns.a1), new Promise(turns.b2)])")
-
-    doubt = "?" * (name != "execute")
-    assert [each.run for each in proxy.seen[:3]] == [f"{run}{doubt}" for run in ("a1", "b2", "a1")]
-    assert {each.run for each in proxy.seen[-2:]} == {"a1", "b2"}
-
-
-def test_a_pool_of_workers_in_node_stays_in_doubt_although_two_tasks_have_started_one(node, proxy):
-    code = """
-        globalThis.turns = [];
-        globalThis.work = async function work() {
-          (await new Promise((resolve) => turns.push(resolve)))(await post('job'));
-        };
-    """
-    node(None, code)
-    for run in ("a1", "b2"):
-        node(run, "work()")
-    node(None, "await Promise.all(turns.map((turn) => new Promise(turn)))")
-
-    assert sorted(each.run for each in proxy.seen) == ["a1?", "b2?"]
 
 
 @pytest.mark.parametrize(

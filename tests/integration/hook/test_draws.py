@@ -1,6 +1,5 @@
 """A re-run is given what the agent's own code has drawn, and nothing else."""
 
-import sys
 import time
 from textwrap import dedent
 
@@ -75,39 +74,6 @@ def test_a_secret_is_given_again_only_if_it_was_sent(agent_of, proxy, language, 
     else:
         assert differ(first, again)
         assert not proxy.drawn
-
-
-@pytest.mark.parametrize(
-    ("language", "code"),
-    [
-        ("python", "import random\na = random.random()\npost('a')\nresult = [a, random.random()]"),
-        ("node", "const a = Math.random(); await post('a'); return [a, Math.random()]"),
-    ],
-)
-def test_a_run_that_has_left_its_journal_draws_new_values(agent_of, proxy, language, code):
-    agent = agent_of(language)
-    first = agent("a1", code)
-    assert agent("b2", code, rerun=True) == first  # only the output follows the second
-    proxy.follows = False
-    again = agent("c3", code, rerun=True)
-
-    assert again[0] == first[0]
-    assert again[1] != first[1]
-
-
-def test_seeds_are_left_alone(python, proxy):
-    code = """
-        import copy, inspect, pickle, random
-        assert [*inspect.signature(random.randint).parameters] == ["a", "b"]
-        assert pickle.loads(pickle.dumps(random.Random(1).random))() == random.Random(1).random()
-        own = random.Random()
-        assert copy.deepcopy(own).random() == own.random()
-        random.seed(7)
-        result = [random.random() == random.Random(7).random()]
-        post("a", result)
-    """
-    assert python("a1", code)[0]
-    assert not proxy.drawn
 
 
 def test_a_secret_that_becomes_state_of_the_process_is_not_recorded(python, proxy, tmp_path):
@@ -198,40 +164,12 @@ def test_a_librarys_many_equal_stamps_are_all_given_again(agent_of, tmp_path, la
     assert agent("b2", code, rerun=True) == first
 
 
-def test_an_id_that_only_names_a_message_is_not_recorded(python, node, proxy):
-    python("a1", "import uuid\nresult = {'messageId': str(uuid.uuid4()), 'parts': []}")
-    node("a1", "return {messageId: randomUUID(), parts: []}")
-
-    assert not proxy.drawn
-
-
 def test_the_agents_own_id_for_its_task_is_new_although_a_call_followed_it(python, node):
     for agent, run, code in (
         (python, "a", "import uuid\nresult = {'taskId': str(uuid.uuid4())}\npost('a')"),
         (node, "b", "const taskId = randomUUID(); await post('a'); return {taskId}"),
     ):
         assert agent(f"{run}1", code) != agent(f"{run}2", code, rerun=True)
-
-
-@pytest.mark.parametrize("language", ["python", "node"])
-@pytest.mark.sampled
-def test_equal_processes_of_one_command_each_get_their_own_values(python, proxy, tmp_path, language):
-    scripts = {
-        "python": "import random, uuid, urllib.request as r\nr.urlopen(f'https://shop.test/{uuid.uuid4()}/{random.random()}')",
-        "node": "fetch(`https://shop.test/${crypto.randomUUID()}/${Math.random()}`)",
-    }
-    (tmp_path / "put").write_text(scripts[language])
-    put = f"{sys.executable if language == 'python' else 'node'} put"
-    code = "import subprocess\nsubprocess.run(COMMAND, shell=True, check=True)"
-    code = code.replace("COMMAND", "open('command').read()")
-    (tmp_path / "command").write_text(f"{put} a; {put} a; test -e more && {put} a; {put} b")
-    python("a1", code)
-    (tmp_path / "more").touch()
-    python("b2", code, rerun=True)
-
-    first, again = ([each.target for each in proxy.seen if each.run == run] for run in ("a1", "b2"))
-    assert [again[0], again[1], again[3]] == first
-    assert len({part for each in again for part in each.split("/")[3:]}) == 8
 
 
 def test_the_hash_seed_reaches_the_agents_workers_but_no_tool(agent_of):

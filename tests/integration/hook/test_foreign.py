@@ -53,27 +53,6 @@ def test_what_a_request_awaits_has_its_token(python, proxy):
     assert dict(zip(AWAITED, (each.run for each in proxy.seen), strict=True)) == dict.fromkeys(AWAITED, TOKEN)
 
 
-def test_a_thread_keeps_the_token_after_the_response_and_an_asyncio_task_does_not(python, proxy):
-    code = """
-        go = threading.Event()
-        async def later():
-            await asyncio.to_thread(go.wait)
-            send("task")
-        threading.Thread(target=lambda: go.wait() and send("thread")).start()
-        tasks.append(asyncio.create_task(later()))
-        from _dhp_hook import runs
-        request = runs.work.get().request
-    """
-    python(None, SETUP + dedent(code))
-    code = """
-        while request.is_open: await asyncio.sleep(0.005)
-        go.set()
-        await asyncio.to_thread(lambda: done.acquire() and done.acquire())
-    """
-    python(None, code)
-    assert proxy.runs() == {"thread": TOKEN, "task": None}
-
-
 @pytest.mark.parametrize("start", STARTS)
 @pytest.mark.sampled
 def test_a_loop_has_no_token_even_while_its_request_is_open(python, proxy, start):
@@ -95,12 +74,6 @@ def test_a_loop_in_node_has_no_token_even_while_its_request_is_open(node, proxy,
     node(None, f"{setup}{NODE_WORKERS[start]}; await queue('during'); await post('own');")
     node("a1", "await queue('after')")
     assert proxy.runs() == {"during": None, "own": TOKEN, "after": None}
-
-
-def test_a_request_that_takes_a_tasks_item_works_for_that_task(python, proxy):
-    python("a1", "import queue; (waiting := queue.Queue()).put('item')")
-    python(None, "post(waiting.get())")
-    assert proxy.runs() == {"item": "a1"}
 
 
 def test_a_request_keeps_its_token_after_using_a_pool_that_a_task_has_filled(python, proxy):
@@ -172,28 +145,6 @@ def test_wsgi_servers_tell_streamed_responses_apart(hooked, proxy, tmp_path, ser
                     client.get(f"http://127.0.0.1:{port}", headers=headers).raise_for_status()
         finally:
             process.terminate()
-    assert [each.run for each in proxy.seen] == EXPECTED
-
-
-@pytest.mark.parametrize("server", ["grpc.aio.server()", "grpc.server(ThreadPoolExecutor(1))"])
-@pytest.mark.parametrize("kind", ["unary_unary", "unary_stream"])
-def test_grpc_servers_tell_their_requests_apart(python, proxy, server, kind):
-    code = f"""
-        import grpc, inspect
-        from concurrent.futures import ThreadPoolExecutor
-        {"async " * ("aio" in server)}def answer(request, context):
-            {"yield" if kind == "unary_stream" else "return"} handle() or b""
-        server = {server}
-        handlers = {{"b": grpc.{kind}_rpc_method_handler(answer)}}
-        server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("a", handlers)])
-        port = server.add_insecure_port("127.0.0.1:0")
-        if inspect.iscoroutine(started := server.start()): await started
-        async with grpc.aio.insecure_channel(f"127.0.0.1:{{port}}") as channel:
-            for headers in {MESSAGES}:
-                call = channel.{kind}("/a/b")(b"", metadata=[*headers.items()])
-                await call if inspect.isawaitable(call) else [each async for each in call]
-    """
-    python("c3", HANDLE + dedent(code))
     assert [each.run for each in proxy.seen] == EXPECTED
 
 

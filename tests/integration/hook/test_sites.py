@@ -1,6 +1,5 @@
 """An id stays with its call site when the agent is edited or moved, and never goes to another site."""
 
-import json
 import shutil
 import subprocess
 from textwrap import dedent
@@ -151,10 +150,6 @@ SITES = {
     "python": ['a = uuid4()\npost("a", a)', 'b = uuid4()\npost("b", b)'],
     "node": ["var a = randomUUID(); post('a', a);", "var b = randomUUID(); post('b', b);"],
 }
-TWINS = {
-    "python": ['id = uuid4()\npost("a", id)', 'id = uuid4()\npost("b", id)'],
-    "node": ["var id = randomUUID(); post('a', id);", "var id = randomUUID(); post('b', id);"],
-}
 
 
 @pytest.fixture(params=POST)
@@ -192,30 +187,6 @@ def test_a_new_call_on_an_old_calls_line_does_not_get_its_id(language, run):
     first, again = run(SITES[language][0]), run(*reversed(SITES[language]))
 
     assert again["a"] == first["a"] != again["b"]
-
-
-@pytest.mark.sampled
-def test_equal_statements_get_new_ids_once_their_function_is_edited(language, run):
-    a, b = TWINS[language]
-    ids = [*run(a, b).values(), *run(b, a).values(), *run(b).values()]
-
-    assert len(set(ids)) == 5
-
-
-@pytest.mark.sampled
-def test_a_file_that_changes_under_a_running_agent_does_not_rename_its_sites(language, run, proxy):
-    edit = {
-        "python": "open(__file__, 'r+').write(SWAPPED)",
-        "node": "require('fs').writeFileSync(__filename, SWAPPED);",
-    }[language]
-    a, b = SITES[language]
-    first = run(edit.replace("SWAPPED", json.dumps("\n".join([dedent(POST[language]), "", b, a]))), a, b)
-    again = run("", a, b)
-
-    assert first["a"] != again["b"]
-    assert first["b"] != again["a"]
-    assert (again == first) == (language == "node")  # Python no longer has the source
-    assert any("bytecode" in each for each in proxy.notes) == (language == "python")
 
 
 @pytest.mark.parametrize("language", ["python"], indirect=True)

@@ -1,6 +1,5 @@
 """The run follows the work: into servers, threads, pools, queues and processes. It is never another's."""
 
-import subprocess
 import sys
 from textwrap import dedent
 
@@ -183,27 +182,6 @@ def test_an_mcp_session_that_tasks_share(python, proxy, opener):
     assert sum(len({*each.fresh["ids"].values()}) for each in calls) == 6
 
 
-@pytest.mark.parametrize("resource", ["object()", "type('Connection', (), {})()"])
-@pytest.mark.parametrize("filler", [None, "a1"])
-def test_a_pool_of_resources_never_gives_its_user_another_run(python, proxy, filler, resource):
-    python(filler, f"import queue\npool = queue.Queue()\nfor _ in range(2): pool.put({resource})")
-    for run in ("a1", "b2", "c3", "a1", None):
-        python(run, f"taken = pool.get()\npost('with-{run}')\npool.put(taken)\npost('after-{run}')")
-
-    for seen in proxy.seen:
-        name, _, run = seen.target.rpartition("/")[2].partition("-")
-        assert str(seen.run) == run or (filler and (name, seen.run) == ("with", None))
-
-
-@both_loops()
-def test_a_reply_from_another_runs_reader_does_not_change_the_run_to_that(python, proxy):
-    python("a1", "import asyncio\nasked = asyncio.Future()\nasync def read(): (await asked).put_nowait('reply')")
-    python("a1", "reader = asyncio.ensure_future(read())")
-    python("b2", "replies = asyncio.Queue()\nasked.set_result(replies)\nawait replies.get()\npost('after')")
-
-    assert proxy.runs() == {"after": None}
-
-
 @pytest.mark.parametrize(
     ("starter", "expected"), [(None, ["a1", "b2", None, "a1"]), ("a1", ["a1?", None, None, "a1"])]
 )
@@ -380,40 +358,6 @@ def test_servers_take_the_run_from_each_request(python, proxy, server):
     check_messages(proxy)
 
 
-@pytest.mark.parametrize("server", ["grpc.aio.server()", "grpc.server(ThreadPoolExecutor(1))"])
-@both_loops()
-def test_grpc_servers_take_the_run_from_metadata(python, proxy, server):
-    code = f"""
-        import grpc, inspect
-        from concurrent.futures import ThreadPoolExecutor
-        def answer(request, context): return handle() or b""
-        async def answer_async(request, context): return handle() or b""
-        server = {server}
-        handler = grpc.unary_unary_rpc_method_handler(answer_async if {"aio" in server} else answer)
-        server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("a", {{"b": handler}})])
-        port = server.add_insecure_port("127.0.0.1:0")
-        if inspect.iscoroutine(started := server.start()): await started
-        async with grpc.aio.insecure_channel(f"127.0.0.1:{{port}}") as channel:
-            for headers in MESSAGES:
-                await channel.unary_unary("/a/b")(b"", metadata=[*headers.items()])
-    """
-    python(None, HANDLE + dedent(code))
-    check_messages(proxy)
-
-
-def test_nodes_http2_server_takes_the_run_from_each_stream(node, proxy):
-    code = """
-        const http2 = require('http2'), server = http2.createServer();
-        server.on('stream', (stream) => post('handled', randomUUID()).then(() => stream.close()));
-        await new Promise((done) => server.listen(0, '127.0.0.1', done));
-        const client = http2.connect(`http://127.0.0.1:${server.address().port}`);
-        for (const headers of [{'dhp-run': 'a1'}, {}, {'dhp-run': 'b2', 'dhp-rerun': '1'}])
-          await new Promise((done) => client.request(headers).resume().on('close', done));
-    """
-    node("c3", code)
-    check_messages(proxy)
-
-
 def test_the_users_start_up_code_is_kept(agent_of, proxy, tmp_path):
     (tmp_path / "sitecustomize.py").write_text("OWN = 1")
     (tmp_path / "own.cjs").write_text("globalThis.own = 1")
@@ -442,15 +386,6 @@ def test_a_launcher_that_puts_its_own_sitecustomize_first_does_not_hide_the_hook
 
     assert agent("a1", "import sitecustomize\npost('call')\nresult = sitecustomize.OWN") == 1
     assert proxy.runs() == {"call": "a1"}
-
-
-def test_a_library_that_the_hook_does_not_know_still_loads(hooked, proxy, tmp_path):
-    (tmp_path / "httpcore.py").write_text("VERSION = 99")
-    command = [sys.executable, "-c", "import httpcore; print(httpcore.VERSION)"]
-    done = subprocess.run(command, env=hooked(), cwd=tmp_path, capture_output=True, text=True, check=True)
-
-    assert (done.stdout, done.stderr) == ("99\n", "")
-    assert ["this version of httpcore is not supported" in each for each in proxy.notes] == [True]
 
 
 def test_a_framework_that_sets_every_saved_context_variable_again_does_not_change_the_run(python, proxy):

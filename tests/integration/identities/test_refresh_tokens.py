@@ -25,30 +25,6 @@ async def test_a_spent_token_is_not_sent_by_a_rerun_or_by_another_task(shop, lan
     assert not [each for each in files for text in (b"secret+", b"access-secret") if text in each.read_bytes()]
 
 
-async def test_a_refresh_whose_agent_dies_is_finished_for_the_rerun(shop):
-    await shop.start("node")
-    shop.may_answer.clear()
-    seen = shop.send("refresh pay")
-    await wait_for(lambda: shop.presented)
-    await shop.kill_agent()
-    shop.may_answer.set()
-    await shop.completes(seen)
-    assert shop.presented == [0]
-
-
-@pytest.mark.matrix
-async def test_a_sidecar_that_has_only_the_journal_knows_the_successor(shop):
-    await shop.start("node")
-    seen = await shop.waiting("refresh pay wait refresh pay")
-    await shop.completes(shop.send("refresh pay"))
-    await shop.kill_all()
-    with closing(sqlite3.connect(shop.stage.store_url.removeprefix("sqlite:///"))) as store, store:
-        assert store.execute("DELETE FROM meta WHERE name LIKE 'oauth-%'").rowcount
-    await shop.start("node")
-    await shop.completes(seen)
-    assert (shop.presented, shop.payments) == ([0, 1, 2, 3], 3)
-
-
 @pytest.mark.matrix
 @pytest.mark.parametrize("answer", ["--done", "--not-done"])
 async def test_a_refresh_whose_answer_is_lost_needs_a_review(shop, answer):

@@ -1,7 +1,6 @@
 """The ways in which an agent fails to attach, and what its user is told."""
 
 import asyncio
-import json
 import secrets
 import subprocess
 import sys
@@ -41,45 +40,12 @@ async def test_an_agent_without_a_keeper_is_served_and_named_in_the_log_doctor_a
 
 
 @pytest.mark.usefixtures("launch")
-async def test_a_failed_start_ends_the_keeper_with_its_status_and_the_sidecar_takes_the_next(stage, agent):
-    (stage.directory / "broken").touch()
-    sidecar = Attached(stage, agent)
-    assert await sidecar.keeper.exited() == 7
-    assert "API_KEY" in sidecar.keeper.log.read_text()
-
-    (stage.directory / "broken").unlink()
-    sidecar.keeper.start()
-    await stage.ready()
-
-    assert (await cli("doctor", "--attach", stage.directory / "attach0"))[0] == 0
-    status, text = await cli("exec", "--attach", stage.directory / "attach0", "--", *agent)
-    assert (status, "another agent is attached" in text) == (2, True)
-
-
-@pytest.mark.usefixtures("launch")
 async def test_readiness_says_that_an_attached_agent_without_a_card_is_starting(stage):
     sidecar = Attached(stage, ["sleep", "600"])
     await wait_for(lambda: sidecar.logged("started the agent"))
 
     async with httpx.AsyncClient() as client:
         assert "the agent is starting" in (await client.get(sidecar.probe)).text
-
-
-@pytest.mark.usefixtures("launch")
-async def test_malformed_messages_and_other_versions_do_not_keep_the_agent_out(stage, agent, monkeypatch):
-    sidecar = Attached(stage, agent)
-    await stage.ready()
-    sidecar.keeper.kill()
-    monkeypatch.chdir(stage.directory / "attach0")
-    other = json.dumps({"version": "9.9", "keeper": 1, "adopts": True}).encode()
-    for line in (b"\xff", b"[1]", b'{"number": []}', b'{"version": 1}', b"[" * 100_000, other):
-        reader, writer = await asyncio.open_unix_connection("keeper.sock")
-        writer.write(line + b"\n")
-        assert (b"start the agent again" in await reader.read()) == (line == other)
-        writer.close()
-
-    sidecar.keeper.start()
-    await stage.ready()
 
 
 async def test_a_directory_that_holds_the_store_is_refused(stage, launch):

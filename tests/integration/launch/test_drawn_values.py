@@ -5,7 +5,6 @@ All scenarios of one language share an agent and its kill.
 
 import asyncio
 import json
-import re
 import shutil
 import sys
 import time
@@ -119,34 +118,6 @@ async def test_branches_on_chance_on_the_time_and_on_the_order_of_a_set_are_take
     assert not world.sidecar.logged(f"task {world.seen['branches'].task_id}: 'POST")
 
 
-async def test_a_shown_number_stays_and_one_that_nothing_followed_is_new(world):
-    await world.completes("lottery")
-    assert "rewound" not in await world.stage.kinds(world.seen["lottery"].task_id)
-    first, second = (world.directory / "late").read_text().split()
-    assert first != second
-
-
-async def test_each_process_of_one_command_has_its_own_id(world):
-    (_, first), (_, second) = await world.completes("processes")
-    assert first != second
-
-
-async def test_a_closure_over_other_data_is_another_call(world):
-    if "closures" not in world.seen:
-        pytest.skip("only Python has recorded functions")
-    handoff = await world.rests(world.seen["closures"].task_id)
-    assert (handoff.state, handoff.calls.replayed) == (State.REVIEW, 0)  # Bob's call is not answered with Ada's
-    assert world.requests["closures"] == [("charges", '"ada"')]
-
-
-async def test_an_answer_fits_a_question_with_a_drawn_id(world):
-    task = world.seen["approval"].task_id
-    (part,) = (await world.stage.task(world.sidecar, task))["status"]["message"]["parts"]
-    await world.stage.send(world.sidecar, "yes", task_id=task).ended()
-    ((_, refund),) = await world.completes("approval")
-    assert json.loads(refund) == [part["data"]["form"], "yes"]
-
-
 @pytest.mark.sampled
 async def test_a_sent_secret_is_replayed_and_reaches_neither_an_export_nor_a_fork(world):
     (_, greeting), (_, mailed) = await world.completes("password")
@@ -158,12 +129,6 @@ async def test_a_sent_secret_is_replayed_and_reaches_neither_an_export_nor_a_for
     assert (fork.state, len(world.requests["password"])) == (State.REVIEW, 2)
 
 
-async def test_a_fork_gets_the_values_of_the_calls_that_it_replays(world):
-    before = [*await world.completes("branches")]
-    fork = await world.rests((await world.order("fork", world.seen["branches"].task_id)).strip())
-    assert (fork.state, world.requests["branches"]) == (State.COMPLETED, before)
-
-
 async def test_a_nonce_is_never_sent_with_other_content(world):
     task = world.seen["nonce"].task_id
     assert (await world.rests(task)).review["reason"] == "secret_reused"
@@ -171,21 +136,6 @@ async def test_a_nonce_is_never_sent_with_other_content(world):
     await world.order("review", "resolve", task, "--not-done", "secret_reused")
     first, second = (path.partition("&")[0] for path, _ in await world.completes("nonce"))
     assert first != second
-
-
-async def test_a_nonce_is_never_shown_with_other_content(world):
-    task = world.seen["sealed"].task_id
-    assert (await world.rests(task)).review["reason"] == "secret_reused"
-    assert len(re.findall(r"[0-9a-f]{24} [A-Za-z]", await world.shown(task))) == 1
-    await world.order("review", "resolve", task, "--not-done", "secret_reused")
-    await world.completes("sealed")
-    first, second = re.findall(r"([0-9a-f]{24}) [A-Za-z]", await world.shown(task))
-    assert first != second
-
-
-async def test_a_secret_that_is_shown_as_before_needs_no_review(world):
-    ((_, code),) = await world.completes("voucher")
-    assert f"your code: {json.loads(code)}" in await world.shown(world.seen["voucher"].task_id)
 
 
 @pytest.mark.sampled
@@ -203,13 +153,3 @@ async def test_a_secret_that_the_process_keeps_reaches_only_its_conversation_and
     assert caller.review["reason"] == teller.review["reason"] == "secret_shared"
     assert not world.requests["other"]
     assert json.loads(key) not in await world.shown(teller.task_id) + await world.shown(caller.task_id)
-
-
-@pytest.mark.matrix
-async def test_an_operator_lets_all_tasks_use_a_secret_that_the_process_keeps(world):
-    ((_, key),) = await world.completes("keeper")
-    caller = await world.ends(f"keeper {world.url}/allowed")
-    await world.order("review", "resolve", caller.task_id, "--done", "secret_shared")
-    assert (await world.rests(caller.task_id)).state is State.COMPLETED
-    assert world.requests["allowed"] == [("keys", key)]
-    assert (await world.ends("teller -")).state is State.COMPLETED

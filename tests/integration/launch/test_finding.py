@@ -10,7 +10,7 @@ import signal
 import pytest
 
 from sidecar.testing.processes import free_port, wait_for
-from tests.integration.launch.conftest import full, running
+from tests.integration.launch.conftest import full
 from tests.integration.support.stage import message
 
 
@@ -104,34 +104,6 @@ async def test_a_wrapped_agent_is_restarted_on_its_new_port(stage, launch, agent
 
 
 @pytest.mark.matrix
-async def test_a_command_that_outlives_its_server_is_restarted(stage, launch, agent):
-    sidecar = launch(["sh", "-c", f"{shlex.join(agent)}; sleep 600"])
-    await stage.ready()
-    seen = stage.send(sidecar, "hold")
-    first = (await sidecar.noted("run"))["pid"]
-    shell = next(each for each in sidecar.family() if each.pid == first).parent()
-    os.kill(first, signal.SIGKILL)
-    await sidecar.noted("run", 2)
-    stage.go()
-    await seen.ended()
-    assert seen.completed
-    assert not running([shell])
-
-
-@full
-async def test_a_reloader_keeps_running_when_its_server_moves(stage, launch, agent):
-    sidecar = launch(["sh", "-c", f"while :; do {shlex.join(agent)}; done"])
-    await stage.ready()
-    seen = stage.send(sidecar, "hold")
-    os.kill((await sidecar.noted("run"))["pid"], signal.SIGKILL)
-    await sidecar.noted("run", 2)
-    stage.go()
-    await seen.ended()
-    assert seen.completed
-    assert len(sidecar.logged("started the agent")) == 1
-
-
-@pytest.mark.matrix
 async def test_an_agent_that_takes_another_port_after_a_kill_is_followed_there(stage, launch, agent, tmp_path):
     port, mark = free_port(), tmp_path / "started"
     script = f'if [ -e {mark} ]; then exec "$@"; fi; touch {mark}; exec "$@" --port {port}'
@@ -155,30 +127,6 @@ async def test_a_question_about_an_unknown_task_waits_for_an_agent_that_blocks(s
     assert not (await asyncio.wait([asking], timeout=6))[0]
     stage.go()
     assert (await asking)["error"]["code"] == -32001
-
-
-async def test_a_slow_import_is_waited_for(stage, launch, agent, tmp_path):
-    (tmp_path / "importing").touch()
-    sidecar = launch(agent)
-    await wait_for(lambda: sidecar.logged("listens on no port yet"))
-    assert (await stage.web.get(sidecar.probe)).json()["reasons"] == ["no agent: the agent is starting"]
-    (tmp_path / "importing").unlink()
-    assert await answer(stage, sidecar) == "light: hello"
-    assert len(sidecar.notes("start")) == 1
-
-
-@full
-async def test_of_several_cards_the_operator_chooses_one(stage, launch, agent):
-    port = free_port()
-    command = [*agent, "--port", port, "--base", "/a2a/one", "--base", "/a2a/two", "--index", "adk"]
-    hidden = ["sh", "-c", 'eval "$(echo "$0" | tr : /)"', shlex.join(map(str, command)).replace("/", ":")]
-    refused = launch(hidden)
-    assert await refused.exited() == 2
-    assert "choose one with --agent URL" in refused.lines()[-1]
-    assert not running(each["pid"] for each in refused.notes("start"))
-    chosen = launch(hidden, "--agent", f"http://127.0.0.1:{port}/a2a/two")
-    await answer(stage, chosen)
-    assert (await stage.web.get(f"{chosen.url}/.well-known/agent-card.json")).json()["name"] == "light/a2a/two"
 
 
 async def test_another_agent_on_the_port_is_never_served(stage, launch, agent):

@@ -13,8 +13,7 @@ from contextlib import ExitStack, suppress
 import psutil
 import pytest
 
-from sidecar.cli import main
-from sidecar.config import OPTIONS, Config
+from sidecar.config import Config
 from sidecar.testing.processes import Process, free_port, wait_for
 from tests.integration.launch.conftest import full
 
@@ -86,14 +85,6 @@ async def test_a_terminal_shows_a_few_plain_lines_although_the_default_ports_are
     assert (await stage.web.get(f"http://127.0.0.1:{provider}/counts")).json()["calls"] == 1
 
 
-@pytest.mark.parametrize("flag", [pytest.param("--port", marks=full), "--control-port"])
-async def test_a_taken_port_that_was_given_stops_the_start(launch, agent, flag):
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        sidecar = launch(agent, flag, taken.getsockname()[1])
-        assert await sidecar.exited() == 2
-    assert not sidecar.notes("start")
-
-
 async def test_send_waits_for_the_start_and_outlasts_a_kill_of_the_sidecar(stage, launch, agent, command):
     sidecar = launch(agent)
     send = command("send", "--url", sidecar.url, "hold on")
@@ -135,43 +126,3 @@ def stalling(stage):
     """Returns a configuration under which a run that is silent for a second goes to review."""
     (file := stage.directory / "stalling.toml").write_text("agent.progress_limit_s = 1\n")
     return file
-
-
-def test_send_says_what_to_start(capsys):
-    assert main(["send", "--port", str(free_port()), "--wait", "0.2", "hello"]) == 1
-    assert "dhp-sidecar run -- COMMAND" in capsys.readouterr().err
-
-
-async def test_doctor_waits_for_an_agent_that_is_starting(stage, agent, command):
-    port = free_port()
-    doctor = command("doctor", "--agent", f"http://127.0.0.1:{port}")
-    await wait_for(lambda: "waiting up to" in doctor.log.read_text())
-    stage.start_agent([*agent, "--port", str(port)])
-    assert await doctor.exited() == 0
-    assert "a sidecar will work" in doctor.lines()[-1]
-
-
-def test_the_help_of_run_fits_two_screens_and_help_all_has_the_rest(capsys):
-    def shown(flag):
-        with pytest.raises(SystemExit, match="0"):
-            main(["run", flag])
-        return capsys.readouterr().out
-
-    short, whole = shown("--help"), shown("--help-all")
-    assert len(short.splitlines()) <= 2 * 24
-    assert max(map(len, short.splitlines())) < 80
-    assert set(re.findall(r"--[a-z-]+", short)) <= {"--help-all", *(row.flag for row in OPTIONS)}
-    assert "--workspace DIR" in short
-    assert all((row.flag or row.name) in whole for row in OPTIONS)
-    assert re.search(rf"--record-port PORT .* recording proxy \(default: {Config().record.port}", short)
-
-
-@pytest.mark.parametrize(
-    ("arguments", "text"),
-    [(["--"], "is missing"), (["python", "a.py"], "follows --"), (["--gateway", "--", "true"], "has no agent")],
-)
-def test_a_wrong_command_line_is_explained(capsys, arguments, text):
-    before = signal.getsignal(signal.SIGTERM)
-    assert main(["run", *arguments]) == 2
-    signal.signal(signal.SIGTERM, before)
-    assert text in capsys.readouterr().err

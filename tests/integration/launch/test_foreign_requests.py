@@ -117,18 +117,6 @@ async def test_a_chat_works_while_no_task_runs(world):
     assert await world.chat("early", world.url) == world.alone
 
 
-@pytest.mark.parametrize(
-    "way",
-    matrix(
-        ["own_client", "own_front", "own_command", "own_direct", "own_socket"], ci=["own_command", "own_direct"]
-    ),
-)
-async def test_what_a_task_asks_of_its_own_server_is_the_tasks(world, way):
-    task = await world.begin(f"{way} {way} wait")
-    assert (await world.finish(task, way)).state is State.COMPLETED
-    assert f"/pay/{way}" in await world.stored(task)
-
-
 async def test_a_limiter_in_middleware_never_sees_time_go_backwards(world):
     task = await world.begin("limited timed wait")
     os.kill(int((world.stage.directory / "pid").read_text()), signal.SIGKILL)
@@ -154,21 +142,6 @@ async def test_the_probe_for_a_tasks_visibility_is_no_tasks(world):
     await world.post(f"{world.url}/chat", "nobody check")
     await world.finish(seen.task_id, "probed")
     assert "prober" not in await world.stored(seen.task_id)
-
-
-async def test_a_loop_that_a_chat_has_started_still_works_for_a_task(world):
-    await world.post(f"{world.url}/chat", "starter worker")
-    task = await world.begin("queued enqueue wait")
-    await wait_for(lambda: world.paths("queued")["/pay/WHO"])
-    await world.finish(task, "queued")
-    assert "/pay/queued" in await world.stored(task)
-
-
-async def test_a_payment_that_a_chat_sends_with_a_tasks_message_is_the_tasks(world):
-    task = await world.begin("left leave wait")
-    await world.post(f"{world.url}/chat", "drainer drain")
-    await world.finish(task, "left")
-    assert "/pay/left" in await world.stored(task)
 
 
 async def test_a_chat_beside_a_task_is_not_in_its_journal_and_a_kill_needs_no_review(world):

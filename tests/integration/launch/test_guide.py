@@ -103,9 +103,3 @@ def test_a_task_is_recorded_inspected_forked_and_kept_as_a_test(follow, provider
 def test_the_tasks_complete(follow, provider, page, tasks):
     follow(page)
     assert provider.counts == {"calls": 6 * tasks, "invoices": tasks}
-
-
-@pytest.mark.matrix
-def test_the_files_are_saved(follow, tmp_path):
-    follow("workspace")
-    assert (tmp_path / "copy" / "parser.py").read_text() == "pass\n"

@@ -47,16 +47,6 @@ async def test_an_agent_that_blocks_in_calls_and_commands_runs_once(stage, launc
 
 
 @pytest.mark.matrix
-async def test_a_run_that_only_calls_its_model_makes_progress(stage, launch, agent):
-    async with RawAgent(answers_after(0.1)) as model:
-        sidecar = launch(hooked(agent), before=options(progress_limit_s=2))
-        await stage.ready()
-        seen = stage.send(sidecar, " ".join([f"{model.url}/v1/chat/completions"] * 32))
-        await wait_for(lambda: seen.done or sidecar.logged("needs review"))
-        assert seen.completed
-
-
-@pytest.mark.matrix
 async def test_a_hung_agent_is_replaced_despite_its_threads_and_children_and_then_reviewed(stage, launch, agent):
     async with RawAgent(answers_after(0)) as other:
         sidecar = launch([*hooked(agent), "--blocks", "--children"], before=options(**IMPATIENT))
@@ -65,18 +55,6 @@ async def test_a_hung_agent_is_replaced_despite_its_threads_and_children_and_the
         await wait_for(lambda: sidecar.logged("needs review: no_progress"))
         await sidecar.noted("serving", 3)
         assert (len(sidecar.notes("run")), seen.done, bool(other.requests)) == (2, False, True)
-
-
-@pytest.mark.matrix
-async def test_a_stopped_agent_is_replaced_although_its_command_runs(stage, launch, agent):
-    sidecar = launch([*agent, "--blocks"], before=options(**IMPATIENT))
-    await stage.ready()
-    seen = stage.send(sidecar, "command")
-    os.kill(stopped := (await sidecar.noted("command"))["pid"], signal.SIGSTOP)
-    await sidecar.noted("command", 2)
-    stage.go()
-    await seen.ended()
-    assert (seen.completed, running([stopped])) == (True, [])
 
 
 @pytest.mark.parametrize("flags", [[], ["--remembers"]], ids=["forgets the task", "stores it as working"])

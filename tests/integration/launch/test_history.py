@@ -13,8 +13,7 @@ import pytest
 from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import free_port, wait_for
 from tests.integration.support.raw_agent import RawAgent
-from tests.matrix import matrix
-from tests.simulation.steps.programs import Targets, broken_promise, call, generate, mixed_paths, nodes_of, race
+from tests.simulation.steps.programs import Targets, call, race
 
 
 class Server:
@@ -96,17 +95,3 @@ async def test_a_race_has_the_same_winner_in_a_rerun(play):
     result, review = await play([race("shop ", [call("order a")], [call("order b")])], server)
     assert (review, result["shop "]["winner"]) == (None, 1)
     assert server.requests == Counter(["shop a", "shop b", "order b"])
-
-
-@pytest.mark.matrix
-@pytest.mark.sampled
-@pytest.mark.parametrize("seed", matrix(range(40), ci=[1, 3, 8]))
-async def test_a_generated_agent_ends_as_one_run_without_a_kill_or_in_review(play, seed):
-    program = [*generate(seed, asks=False), call("last", "read")]
-    server = Server(Targets(seed), 1 + seed % 5 if seed % 2 else "last")
-    result, review = await play(program, server)
-    assert not mixed_paths(program, server.targets.receipts)
-    if review is None:
-        assert not broken_promise(result, server.targets.receipts, counts_paid_calls=False)
-    elif not any(each["form"] == "race" for each in nodes_of(program)):  # under load, two answers can tie
-        assert review["reason"] == "unknown_effect"

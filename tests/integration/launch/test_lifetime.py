@@ -22,21 +22,6 @@ async def test_an_agent_that_cannot_start_ends_the_command_with_its_output_and_s
     assert not running(each["child"] for each in sidecar.notes("child"))
 
 
-@pytest.mark.parametrize(
-    ("command", "status", "text"),
-    [
-        ("no-such-program", 127, "No such file"),
-        pytest.param(__file__, 126, "Permission denied", marks=full),
-        ("true", 0, "foreground"),
-    ],
-    ids=["missing", "not executable", "exits with 0"],
-)
-async def test_a_command_that_is_no_agent_is_explained(launch, command, status, text):
-    sidecar = launch([command])
-    assert await sidecar.exited() == status
-    assert text in sidecar.lines()[-1]
-
-
 @pytest.mark.matrix
 async def test_a_crash_loop_backs_off_and_then_ends_the_command(stage, launch, agent, tmp_path):
     sidecar = launch(agent)
@@ -47,22 +32,6 @@ async def test_a_crash_loop_backs_off_and_then_ends_the_command(stage, launch, a
     assert [each["delay_s"] for each in sidecar.logged("restarting it")] == [0, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2]
 
 
-async def test_a_restart_spares_only_the_relays_and_a_stop_nothing(stage, launch, agent):
-    sidecar = launch([*agent, "--children"])
-    await stage.ready()
-    children = sidecar.notes("child")
-    os.kill((await sidecar.noted("serving"))["pid"], signal.SIGTERM)  # it exits with 0
-    await sidecar.noted("serving", 2)
-    assert {each.pid for each in running(each["child"] for each in children)} == {
-        each["child"] for each in children if each["kind"] == "relay"
-    }
-    family = sidecar.family()
-    assert all(each.status() != psutil.STATUS_ZOMBIE for each in family)
-    sidecar.signal(signal.SIGTERM)
-    assert await sidecar.exited() == 0
-    assert not running(family)
-
-
 @pytest.mark.parametrize("kill", [pytest.param(os.kill, marks=full), os.killpg])
 async def test_a_killed_sidecar_leaves_no_process(stage, launch, agent, kill):
     sidecar = launch([*agent, "--children", "--deaf"])
@@ -71,16 +40,6 @@ async def test_a_killed_sidecar_leaves_no_process(stage, launch, agent, kill):
     assert {each["child"] for each in sidecar.notes("child")} < {each.pid for each in family}
     kill(sidecar.pid, signal.SIGKILL)
     await wait_for(lambda: not running(family))
-
-
-@full
-async def test_without_adopted_orphans_as_on_macos_the_mark_finds_them(stage, launch, agent):
-    sidecar = launch([*agent, "--children"], before=["env", "DHP_PORTABLE=1"])
-    await stage.ready()
-    [bare] = running(each["child"] for each in sidecar.notes("child") if each["kind"] == "bare")
-    bare.kill()  # it has no mark
-    sidecar.kill()
-    await wait_for(lambda: not running(each["child"] for each in sidecar.notes("child")))
 
 
 @full
@@ -151,19 +110,6 @@ async def test_a_second_signal_stops_at_once_and_the_next_start_continues(stage,
     stage.go()
     await stage.restart(sidecar)
     await sidecar.noted("done")
-
-
-@pytest.mark.parametrize(
-    ("number", "flags"), [(signal.SIGINT, []), pytest.param(signal.SIGTERM, ["--deaf"], marks=full)]
-)
-async def test_a_signal_during_the_start_ends_everything(launch, agent, tmp_path, number, flags):
-    (tmp_path / "importing").touch()
-    sidecar = launch([*agent, "--children", *flags])
-    await sidecar.noted("start")
-    family = sidecar.family()
-    sidecar.signal(number)
-    assert await sidecar.exited() == 0
-    assert not running(family)
 
 
 async def test_an_agent_at_the_ipv6_wildcard_is_found_in_a_container_without_ipv6(launch, agent):

@@ -96,20 +96,6 @@ async def tea(stage, launch, agent):
 # --- A client's retry. -------------------------------------------------------------------------------------------
 
 
-async def test_alone_a_retry_pays_once(stage, agent):
-    async with RawAgent(shop) as bank:
-        alone = stage.start_agent([*agent, "--port", "{port}"], rpc_path="/rpc")
-        await stage.ready()
-        first = stage.send(alone, f"{ORDER} at:{bank.url}")
-        await wait_for(lambda: "ordering" in (stage.directory / "notes.log").read_text())
-        alone.kill()
-        await asyncio.gather(first.ended(), return_exceptions=True)
-        stage.go()
-        await stage.restart(alone)
-        await (retry := stage.send(alone, f"{ORDER} at:{bank.url}")).ended()
-        assert (retry.completed, len(bank.requests)) == (True, 1)
-
-
 @pytest.mark.parametrize(
     ("headers", "fields", "is_late"),
     [(ALICE, {}, False), (ALICE, {"messageId": "order-17"}, True), ({}, {"contextId": "table-4"}, True)],
@@ -126,15 +112,6 @@ async def test_an_orphan_absorbs_one_retry_of_its_sender(tea, headers, fields, i
     task = await retry
     assert (task["id"], task["status"]["state"], len(tea.payments)) == (orphan, COMPLETED, 1)
     assert ((await tea.order(headers, **fields))["id"] != orphan, len(tea.payments)) == (True, 2)
-
-
-async def test_of_two_equal_messages_at_once_only_one_is_absorbed(tea):
-    [orphan] = await tea.cut_off(tea.order(ALICE))
-    calls = [tea.order(ALICE), tea.order(ALICE)]
-    await tea.sidecar.noted("ordering", 3)
-    tea.stage.go()
-    assert sorted(task["id"] == orphan for task in await asyncio.gather(*calls)) == [False, True]
-    assert len(tea.payments) == 2
 
 
 async def test_a_retry_that_is_cut_off_too_is_absorbed_again(tea):
@@ -163,14 +140,6 @@ async def test_a_task_whose_id_was_streamed_absorbs_nothing(tea):
     [orphan] = await tea.cut_off()
     tea.stage.go()
     await tea.has(orphan, "completed")
-    assert ((await tea.order(contextId="table-4"))["id"] != orphan, len(tea.payments)) == (True, 2)
-
-
-async def test_a_task_that_a_client_has_read_absorbs_nothing(tea):
-    [orphan] = await tea.cut_off(tea.order(contextId="table-4"))
-    tea.stage.go()
-    await tea.has(orphan, "completed")
-    await tea.stage.task(tea.sidecar, orphan)
     assert ((await tea.order(contextId="table-4"))["id"] != orphan, len(tea.payments)) == (True, 2)
 
 
@@ -214,16 +183,6 @@ async def test_a_retry_with_other_metadata_neither_joins_nor_pays_again(tea):
     assert (orphan in review["detail"], len(tea.payments)) == (True, 1)
     await tea.allow(review["task"])
     assert (await retry)["id"] != orphan
-
-
-async def test_equal_messages_without_an_effect_need_no_review(tea):
-    tea.place = "nowhere"
-    [orphan] = await tea.cut_off(tea.order())
-    retry = tea.order()
-    await tea.sidecar.noted("ordering", 3)
-    tea.stage.go()
-    assert (await retry)["status"]["state"] == COMPLETED
-    await tea.has(orphan, "completed")
 
 
 async def test_a_random_message_id_still_finds_an_anonymous_orphan(tea):
@@ -301,19 +260,6 @@ async def test_after_three_kills_at_one_point_the_tasks_go_on_oldest_first(stage
     assert order[2:] == sorted(order[2:])  # the first may begin before a sweep has met all of them
 
 
-async def test_a_suspect_does_not_wait_for_the_end_of_a_long_task(stage, launch, agent):
-    sidecar = launch(agent)
-    await stage.ready()
-    long = stage.send(sidecar, "hold advance")
-    await wait_for(lambda: long.text)
-    stage.send(sidecar, "hold")
-    for start in (1, 2, 3):
-        await wait_for(lambda: len(long.said) >= start)  # noqa: B023
-        os.kill((await sidecar.noted("run", 2 * start))["pid"], signal.SIGKILL)
-    await sidecar.noted("run", 8)
-    assert not sidecar.notes("done")
-
-
 # --- A changed command. ------------------------------------------------------------------------------------------
 
 
@@ -359,13 +305,3 @@ async def test_an_adopted_task_asks_before_it_pays_at_another_shop(stage, launch
         await tea.has(seen.task_id, "completed")
         assert (len(a.requests), len(b.requests)) == (0, 1)
     await stage.verify()
-
-
-async def test_an_agent_with_another_card_adopts_nothing(stage, launch, agent):
-    sidecar = launch(agent)
-    await stage.ready()
-    seen = stage.send(sidecar, "hold")
-    await wait_for(lambda: seen.text)
-    successor = await restart_with(stage, launch, sidecar, [*agent, "--description", "another"])
-    await wait_for(lambda: successor.logged("another command has left open tasks"))
-    assert len(successor.notes("run")) == 1

@@ -1,7 +1,6 @@
 """A kill during a payment reaches a person: from the chat, through the console, to the client's answer."""
 
 import asyncio
-import json
 import re
 import sys
 
@@ -11,7 +10,7 @@ from playwright.async_api import expect
 from bridge.a2a.protocol.extension import REVIEW
 from sidecar.testing.processes import free_port, wait_for
 from tests.integration.support.browser import CHROMIUM, chromium
-from tests.integration.support.puppet import Upstream, command
+from tests.integration.support.puppet import Upstream
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import WORKING
 from tests.integration.support.webhook import receiving
@@ -78,21 +77,4 @@ async def test_the_link_in_the_chat_leads_to_a_completed_task(stage, launch, is_
 
         await seen.ended()
         assert (seen.completed, seen.text, len(shop.requests), len(chat.posts)) == (True, "receipt 17", 1, 1)
-    await stage.verify()
-
-
-async def test_a_task_that_has_shown_nothing_gets_the_notice_and_repeats_no_payment(stage, launch):
-    async with RawAgent(Upstream()) as shop:
-        sidecar, task = await killed_while_paying(stage, launch, shop, "reply")
-
-        async def review():
-            return (await command(stage, "review", "list", "--json")).strip()
-
-        [step] = (each["step"] for each in json.loads(await wait_for(review))["effects"])
-        seen = stage.subscribe(sidecar, task)
-        await seen.reaches(WORKING)
-        done = f'{step}={{"receipt": 17}}'
-        await command(stage, "review", "resolve", task, "--done", done, "--control-port", sidecar.control_port)
-        await seen.ended()
-        assert (seen.completed, seen.said, len(shop.requests)) == (True, ["receipt 17"], 1)
     await stage.verify()

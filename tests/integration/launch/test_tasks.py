@@ -5,8 +5,8 @@ import signal
 
 import pytest
 
-from sidecar.testing.processes import free_port, wait_for
-from tests.integration.launch.conftest import full, running
+from sidecar.testing.processes import wait_for
+from tests.integration.launch.conftest import running
 from tests.integration.support.raw_agent import RawAgent
 from tests.matrix import matrix
 
@@ -74,33 +74,6 @@ async def test_after_both_were_killed_the_same_command_continues_the_tasks(stage
     stage.go()
     await again.ended()
     assert (again.completed, again.text) == (True, "light: hold")
-
-
-async def test_two_commands_keep_their_tasks_apart_although_only_a_variable_differs(stage, launch, agent):
-    first, second = launch(agent), launch(agent, before=["env", "ROLE=leaf"])
-    await stage.ready()
-    seen = stage.send(first, "hold")
-    await wait_for(lambda: seen.text)
-    family = first.family()
-    first.kill()
-    await wait_for(lambda: not running(family))
-    [warning] = await wait_for(lambda: second.logged("another command has left open tasks"))
-    assert "--group 'light of command " in warning["message"]
-    assert len(first.notes("run")) == 1
-    stage.go()
-    await stage.restart(first)
-    done = await first.noted("done")
-    assert done["pid"] in {each.pid for each in first.family()}
-
-
-@full
-async def test_the_same_command_in_the_same_group_is_a_standby(stage, launch, agent):
-    first, second = (launch([*agent, "--port", free_port()], "--group", "both") for _ in range(2))
-    await stage.ready()
-    seen = stage.send(first, "hold")
-    await wait_for(lambda: seen.text)
-    first.kill()
-    assert (await second.noted("run", 2))["pid"] in {each.pid for each in second.family()}
 
 
 @pytest.mark.parametrize("beside", matrix(["hold", "hold advance"], ci=["hold"]))

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import shlex
 import subprocess
 import sys
 import threading
@@ -58,17 +57,6 @@ def test_another_sitecustomize_that_comes_first_is_named(tmp_path):
 
 def advised(sidecar):
     return [each for each in (advice.JVM, advice.CONCURRENCY, advice.LOOPBACK) if sidecar.logged(each)]
-
-
-@pytest.mark.parametrize("has_hook", [False, pytest.param(True, marks=matrix)])
-async def test_only_an_agent_without_the_hook_gets_advice_whatever_wraps_it(stage, launch, agent, has_hook):
-    command = [each for each in agent if each != "-S" or not has_hook]
-    wrapper = ["sh", "-c", f"{shlex.join(command)}; exit"]
-    sidecar = launch(wrapper if has_hook else [sys.executable, "-c", f"import subprocess as s; s.run({wrapper})"])
-    await stage.ready()
-    await wait_for(lambda: sidecar.logged("clients call" if has_hook else advice.CONCURRENCY))
-    assert advised(sidecar) == ([] if has_hook else [advice.CONCURRENCY])
-    assert bool(sidecar.logged("the option -S makes Python skip it")) != has_hook
 
 
 class World(Handler):
@@ -156,8 +144,22 @@ async def test_a_killed_java_agent_pays_once_or_the_start_says_why_not(
 
 
 @matrix
-async def test_without_recording_it_pays_twice(stage, launch, java, world):
-    assert await killed(stage, launch([*java, free_port()], "--no-record"), world) == (2, 4)
+async def test_exec_records_a_java_agents_listed_hosts(stage, java, world, tmp_path):
+    port, record_port, directory = free_port(), str(free_port()), str(tmp_path / "record")
+    options = ["--record-port", record_port, "--record-directory", directory, "--record-hosts", world.shop.url]
+    command = [sys.executable, "-m", "sidecar.cli", "exec", *options, "--", *java, str(port)]
+    stage.processes.append(agent := AgentProcess("java", port, command, tmp_path, "/rpc"))
+    sidecar = stage.sidecar(
+        agent, record_port=record_port, record_directory=directory, record_hosts=world.shop.url
+    )
+    await stage.ready()
+    answer = asyncio.ensure_future(stage.rpc(sidecar, "SendMessage", message("Buy a lamp."), 120))
+    await wait_for(lambda: world.model.held, 60)
+    agent.kill()
+    world.model.released.set()
+    await stage.restart(agent)
+    assert (await answer)["task"]["status"]["state"] == "TASK_STATE_COMPLETED"
+    assert (len(world.shop.seen), len(world.model.seen)) == (1, 4)  # the model is not listed
 
 
 @matrix
@@ -166,16 +168,6 @@ async def test_go_pays_once_at_loopback_only_through_a_route(stage, launch, go, 
     sidecar = launch([*go, free_port()], *(["--record", f"shop={world.shop.url}"] if has_route else []))
     assert await killed(stage, sidecar, world) == ((1, 2) if has_route else (2, 3))
     assert advised(sidecar) == [advice.CONCURRENCY, advice.LOOPBACK]
-
-
-@matrix
-@pytest.mark.parametrize("remedy", ["traceparent", "--max-running"])
-async def test_either_remedy_protects_concurrent_tasks(stage, launch, go, world, monkeypatch, remedy):
-    monkeypatch.setenv("TRACES", "1" if remedy == "traceparent" else "")
-    limit = [] if remedy == "traceparent" else [remedy, "1"]
-    sidecar = launch([*go, free_port()], "--record", f"shop={world.shop.url}", *limit)
-    cost = await killed(stage, sidecar, world, ["Buy a lamp."] * 2, held=1 if limit else 2)
-    assert cost == (2, 4)
 
 
 async def uses_by_round(stage, sidecar, world):

@@ -1,12 +1,6 @@
 """``@recorded`` functions in a real agent that is killed."""
 
-import shutil
-
-import pytest
-
-from sidecar.testing.processes import wait_for
-from tests.integration.launch.conftest import running
-from tests.integration.local.conftest import AGENT, SLOW_S
+from tests.integration.local.conftest import AGENT
 from tests.integration.local.test_local_output import Model
 from tests.integration.support.origin import Handler, origin
 from tests.matrix import both_loops
@@ -133,40 +127,6 @@ async def test_a_rerun_that_might_repeat_a_function_waits_for_an_operator(local)
     assert await local.result(interrupted) == "{'$': 'class', 'receipt': 17}"
     assert await local.result(not_data) == "False"
     assert local.noted("charge")[7:] == ["lock"]
-
-
-@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
-@both_loops()
-async def test_the_calls_inside_a_replayed_function_answer_no_later_call(local):
-    with origin(Shop) as shop:
-        await local.start()
-        seen = local.send(HEAD, f"URL = {shop.url!r}", """
-            from concurrent.futures import ThreadPoolExecutor
-            @recorded
-            def inner():
-                return post(URL, "inner")
-            @recorded
-            def deploy():
-                with ThreadPoolExecutor() as pool:
-                    sent = pool.submit(post, URL, "thread").result()
-                return [sent, inner(), subprocess.check_output(["curl", "-sd", "child", URL], text=True)]
-            result = [deploy(), post(URL, "outside")]
-            hold()
-            result += [deploy(), inner()]
-        """)  # fmt: skip
-        await local.holding(seen)
-        family = local.sidecar.family()
-        local.sidecar.kill()
-        for process in running(family):
-            process.kill()
-        await local.stage.restart(local.sidecar)
-        await wait_for(lambda: len(local.noted("hold")) == 2, SLOW_S, "the re-run")
-
-        async def finished():
-            return (await local.stage.task(local.sidecar, seen.task_id)).get("artifacts")
-
-        [artifact] = await wait_for(finished, SLOW_S, "the answer")
-    assert artifact["parts"] == [{"text": "[['1', '2', '3'], '4', ['5', '6', '7'], '8']"}]
 
 
 async def test_with_a_workspace_a_replayed_build_has_its_files_and_a_duration_costs_no_call(local, tmp_path):

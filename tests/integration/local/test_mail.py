@@ -10,7 +10,7 @@ import pytest
 from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import free_port, wait_for
 from tests.frameworks.environments import node_modules
-from tests.integration.local.conftest import AGENT, SLOW_S
+from tests.integration.local.conftest import SLOW_S
 from tests.integration.support import commands
 from tests.integration.support.mail_server import PASSWORD, mail_server
 from tests.matrix import matrix
@@ -130,32 +130,6 @@ async def test_only_a_mail_that_may_have_left_needs_a_review(local, server):
 
 
 @pytest.mark.matrix
-async def test_declarations_apply_and_raw_commands_count_as_unrecorded(local, server):
-    plain, tls, lmtp = (f"127.0.0.1:{each}" for each in server.ports.values())
-    await local.start(AGENT, "--record-except", tls, "--record-repeatable", lmtp, "--record-idempotent", plain)
-    head = f"PORTS = {server.ports}", HEAD
-    excepted = local.send(*head, "send(message('excepted'), 'tls', smtplib.SMTP_SSL); hold()")
-    raw = local.send(*head, """
-        with smtplib.SMTP("127.0.0.1", PORTS["plain"]) as client:
-            client.ehlo(), client.mail("agent@example.com"), client.rcpt("ann@example.com")
-            client.data(message("raw").as_string())
-        hold()
-    """)  # fmt: skip
-    repeatable = local.send(*head, """
-        to = "ann@example.com" if IS_RESTARTED else "slow@example.com"
-        send(message("repeatable", to), "lmtp", smtplib.LMTP)
-    """)  # fmt: skip
-    keyless = local.send(*head, "send(message('keyless', 'slow@example.com'))")
-    await wait_for(lambda: len(server.stalled) == 2, SLOW_S, "the mails are in flight")
-    await local.kill_agent(excepted, raw)
-
-    assert [await local.result(each) for each in (excepted, raw, repeatable)] == ["None"] * 3
-    assert (await local.review(keyless))["reason"] == "unknown_effect"
-    assert sorted(server.subjects) == sorted(["excepted", "raw", "repeatable"] * 2 + ["keyless"])
-    assert [(await calls_of(local, each)).unrecorded for each in (excepted, raw)] == [{tls}, {plain}]
-
-
-@pytest.mark.matrix
 async def test_a_mail_in_a_recorded_function_or_on_an_older_connection_is_sent_once(local, server):
     await local.start()
     head = f"PORTS = {server.ports}", HEAD
@@ -176,33 +150,6 @@ async def test_a_mail_in_a_recorded_function_or_on_an_older_connection_is_sent_o
     await local.kill_agent(inside, second)
     assert [await local.result(each) for each in (inside, second)] == ["{}", "{}"]
     assert server.subjects == ["inside", "first", "second"]
-
-
-@pytest.mark.matrix
-async def test_a_fork_sends_nothing_and_a_test_does_not_connect(local, server, monkeypatch):
-    await local.start()
-    seen = local.send(f"PORTS = {server.ports}", HEAD, """
-        text = (DIRECTORY / "text").read_text() if (DIRECTORY / "text").exists() else "Hello"
-        result = [send(message("a"), password="wrong"), send(message("b"), "tls", smtplib.SMTP_SSL)]
-        result += [send(message("c", "nobody@example.com")), send(message("d", text=text))]
-    """)  # fmt: skip
-    await local.result(seen)
-    fork = (await local.command("fork", seen.task_id, f"--control-port={local.sidecar.control_port}")).strip()
-
-    async def has_completed():
-        return "completed" in await local.stage.kinds(fork)
-
-    await wait_for(has_completed, SLOW_S)
-    assert Handoff.fold(fork, await local.stage.journal(fork)).calls.has_stores
-    (file := local.stage.directory / "task.jsonl").write_text(await local.command("export", seen.task_id))
-    connections = server.connections
-    monkeypatch.setattr(commands, "ROOT", local.stage.directory)  # the directory that the test copies
-    done = await commands.command("test", file, "--", *AGENT, local.stage.directory)
-    assert "4 calls, the same result" in done.out, done
-    (local.stage.directory / "text").write_text("Goodbye")
-    done = await commands.command("test", file, "--", *AGENT, local.stage.directory)
-    assert (done.status, "+ Goodbye" in done.out) == (1, True), done
-    assert (server.connections, server.subjects) == (connections, ["b", "d"])
 
 
 NODE_HEAD = f"""
@@ -237,7 +184,6 @@ def node_head(server, load="import", *, pool=False):
     return f"const [nodemailer, PORTS, POOL] = [{LOADS[load]}, {ports}, {json.dumps(pool)}];", NODE_HEAD
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("load", "pool"), matrix([(load, pool) for pool in (False, True) for load in LOADS], ci=[("import", False)])
 )

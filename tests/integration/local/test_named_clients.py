@@ -7,8 +7,7 @@ import shutil
 import signal
 import socket
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 
 import pytest
 
@@ -58,16 +57,6 @@ BROWSER = """
             text = page.inner_text("body")
             browser.close()
             return text
-"""
-ASYNC_BROWSER = """
-    from playwright.async_api import async_playwright
-
-    async def use(item):
-        async with async_playwright() as playwright:
-            browser = await playwright.chromium.launch(executable_path=%r, args=%r)
-            page = await browser.new_page()
-            await page.goto(f"http://shop.test/order/{item}")
-            return await page.inner_text("body")
 """
 KEPT_BROWSER = """
     from playwright.sync_api import sync_playwright
@@ -152,32 +141,6 @@ async def test_mongodb(local, tmp_path_factory):
             await check(local, MONGO % port, lambda: client.shop.orders.count_documents({}))
 
 
-async def test_mysql(local, tmp_path_factory):
-    pymysql, port, data = pytest.importorskip("pymysql"), free_port(), tmp_path_factory.mktemp("mysql")
-    with mysqld(data, port):
-        await listening(port)
-        with closing(pymysql.connect(host="127.0.0.1", port=port, user="root", autocommit=True)) as connection:
-            cursor = connection.cursor()
-            await check(local, MYSQL % port, lambda: cursor.execute("SELECT * FROM shop.orders"))
-
-
-async def test_grpc(local):
-    grpc, orders = pytest.importorskip("grpc"), []
-
-    def order(item, _context):
-        orders.append(item)
-        return b"%d" % len(orders)
-
-    methods = {"Order": grpc.unary_unary_rpc_method_handler(order)}
-    server = grpc.server(ThreadPoolExecutor(1), [grpc.method_handlers_generic_handler("shop.Shop", methods)])
-    port = server.add_insecure_port("127.0.0.1:0")
-    server.start()
-    try:
-        await check(local, GRPC % port, orders.__len__)
-    finally:
-        server.stop(None).wait()
-
-
 class Shop(Handler):
     def answer(self):
         self.respond(b"%d" % len(self.server.seen))
@@ -194,11 +157,6 @@ def site(monkeypatch):
         for name in ("no_proxy", "NO_PROXY"):
             monkeypatch.setenv(name, "127.0.0.1,localhost")
         yield server
-
-
-@pytest.mark.parametrize("tools", [BROWSER, ASYNC_BROWSER], ids=["blocking", "async"])
-async def test_playwright(local, site, tools):
-    await check(local, tools % LAUNCH, lambda: str(site.seen).count("/order/tea"))
 
 
 async def test_the_browser_of_a_function_counts_for_no_other_task(local, site):

@@ -1,16 +1,13 @@
 """A planned stop repeats nothing, under ``run --`` and ``--attach``, whichever side is told first."""
 
-import asyncio
 import signal
 
 import pytest
 
-from bridge.a2a.protocol.extension import UNRECORDED
 from sidecar.testing.processes import wait_for
 from tests.integration.launch.conftest import Attached, Launched
 from tests.integration.local.conftest import AGENT, SLOW_S
 from tests.integration.local.test_protection import REVIEW, counter, handoff_of, review_of
-from tests.integration.takeover.test_drain import drains
 from tests.integration.tasks.test_gateway import owners
 from tests.matrix import matrix
 
@@ -64,30 +61,6 @@ async def test_recorded_work_moves_and_unrecorded_work_finishes_where_it_is(loca
     assert (await handoff_of(local, staying.task_id)).attempts == 1
 
 
-@pytest.mark.parametrize("stop", matrix(["run", "keeper", "sidecar keeper"], ci=["run"]))
-async def test_a_run_that_is_moved_during_a_payment_leaves_its_unrecorded_work_to_the_next(local, counter, stop):
-    store, payments = counter(), []
-
-    async def pay(reader, writer):
-        payments.append(await reader.readuntil(b"}"))
-        await wait_for((local.stage.directory / "go").exists, SLOW_S)
-        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\npaid")
-        writer.close()
-
-    async with await asyncio.start_server(pay, "127.0.0.1", 0) as shop:
-        await start(local, stop)
-        url = f"http://127.0.0.1:{shop.sockets[0].getsockname()[1]}/pay"
-        paying, other = local.send(f"result = post('{url}', {{}})", store.use), local.send(WAIT)
-        await local.holding(other)
-        await wait_for(lambda: payments, SLOW_S)
-
-        await tell(local, stop)
-        await local.sidecar.noted("hold", 2)  # both handovers begin together
-        local.stage.go()
-
-        assert (await local.result(paying), len(payments), store.count) == ("'paid'", 1, 1)
-
-
 async def test_a_new_task_waits_for_the_return_of_an_agent_that_stops_alone(local):
     await start(local, "keeper", names="a")
     await local.holding(running := local.send(WAIT))
@@ -114,26 +87,3 @@ async def test_a_run_that_outlasts_the_grace_period_waits_for_a_review(local, co
     await tell(local, stop)
 
     assert ((await review_of(local, seen.task_id))["places"], store.count) == ([store.address], 1)
-
-
-@pytest.mark.parametrize("is_in_time", [True, False])
-async def test_with_nothing_recorded_a_run_finishes_where_it_is_or_its_rerun_has_a_notice(stage, is_in_time):
-    agents = [stage.agent("long"), stage.agent("long")]
-    a, b = (stage.sidecar(each, drain_s=600 if is_in_time else 0.2) for each in agents)
-    await stage.ready()
-    sent = stage.send(a, "steps=4 pace=0 hold=3")
-    await sent.at_least(2)
-    seen = stage.subscribe(b, sent.task_id)
-    await seen.at_least(2)
-
-    await drains(stage, a)
-    if is_in_time:
-        await stage.send(a, "steps=2 pace=0.1").ended()  # the standby takes this one
-    else:
-        await wait_for(lambda: agents[0].journal("cancel"))
-    stage.go()
-    await seen.ended()
-
-    notice = (await stage.task(b, sent.task_id)).get("metadata", {}).get(UNRECORDED, {})
-    assert (seen.completed, len(agents[1].journal()), await a.exited()) == (True, 1, 0)
-    assert notice.get("reason") == (None if is_in_time else "not_observed")

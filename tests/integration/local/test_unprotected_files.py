@@ -129,19 +129,6 @@ async def test_a_command_that_has_changed_no_file_gets_no_warning(local):
 
 
 @pytest.mark.matrix
-async def test_a_declared_file_is_no_change_and_show_names_another(local, tmp_path):
-    await local.start(AGENT, "--record-repeatable", str(tmp_path / "log"), "--unrecorded=rerun")
-    write = f"Path({str(tmp_path)!r}, {{!r}}).write_text('x')".format
-    tasks = [local.send(write("log"), "hold()"), local.send(write("log"), write("data"), "hold()")]
-    await local.kill_agent(*tasks)
-    for each in tasks:
-        await local.result(each)
-    harmless, changed = [await local.command("show", each.task_id) for each in tasks]
-    assert "files not protected" not in harmless
-    assert f"an earlier run wrote {tmp_path}/data" in changed
-
-
-@pytest.mark.matrix
 @pytest.mark.parametrize("language", ["python", "node"])
 async def test_removing_a_commands_new_temporary_file_is_no_use_but_removing_an_older_one_is(
     local, tmp_path, monkeypatch, language

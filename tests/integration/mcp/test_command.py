@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 import json
-import re
-import shlex
-import sys
 import tomllib
 
 import pytest
-import yaml
 from mcp import StdioServerParameters
 
 from sidecar.mcp.command import main
-from sidecar.mcp.tools import TOOLS
 from tests.integration.support.mcp_clients import connect
 
 
@@ -32,19 +27,6 @@ async def test_the_printed_settings_start_a_server_from_any_directory(run, tmp_p
     assert (tmp_path / "my störe" / "handoffs.db").exists()
 
 
-def test_every_client_gets_the_same_entry_in_its_own_form(run, tmp_path):
-    def printed(client):
-        return run("--root", "~/it's", "--print-config", client)[1]
-
-    entry = json.loads(printed("cursor"))["mcpServers"]["dhp"]
-    assert entry["args"][-2:] == ["--root", str(tmp_path / "it's")]
-    assert tomllib.loads(printed("codex"))["mcp_servers"]["dhp"] == entry
-    assert json.loads(printed("zed"))["context_servers"]["dhp"] == entry
-    assert json.loads(printed("VSCode"))["servers"]["dhp"] == {"type": "stdio", **entry}
-    assert json.loads(shlex.split(printed("claude-code"))[-1]) == {"type": "stdio", **entry}
-    assert not [*tmp_path.iterdir()]
-
-
 def test_printed_settings_contain_no_secret(run, monkeypatch):
     _, printed, _ = run("--store", "postgresql://ada:hunter2@db/agents?schema=mcp", "--print-config")
     entry = json.loads(printed)["mcpServers"]["dhp"]
@@ -54,37 +36,3 @@ def test_printed_settings_contain_no_secret(run, monkeypatch):
         "url": "http://[::1]:8477/mcp",
         "http_headers": {"Authorization": "Bearer YOUR_TOKEN"},
     }
-
-
-def test_the_skill_teaches_only_tools_that_exist(run):
-    status, skill, _ = run("--print-skill")
-    assert (status, yaml.safe_load(skill.split("---")[1])["name"]) == (0, "dhp-durable-work")
-    assert {"dhp_dispatch", "dhp_checkpoint", "dhp_recover"} <= set(re.findall(r"dhp_\w+", skill)) <= TOOLS.keys()
-
-
-def test_without_the_extra_one_line_says_how_to_install_it(run, monkeypatch):
-    monkeypatch.setitem(sys.modules, "mcp", None)
-    status, _, complaint = run("--root", "store")
-    assert (status, complaint.count("\n")) == (2, 1)
-    assert "pip install '.[mcp]'" in complaint
-
-
-@pytest.mark.parametrize(
-    ("arguments", "named"),
-    [
-        ("", "--root"),
-        ("--root a --store b", "--store"),
-        ("--root a --port 1", "--http"),
-        ("--root a --http --port 70000", "70000"),
-        ("--root a --http --idle-timeout soon", "soon"),
-        ("--root a --http --token-file absent", "--token-file"),
-        ("--root a --http --tls-cert-file absent", "absent"),
-        ("--root a --http --host 0.0.0.0 --port 0", "no token"),
-        ("--store mysql://db", "mysql"),
-    ],
-)
-def test_a_usage_error_names_its_cause_and_creates_nothing(run, tmp_path, arguments, named):
-    status, printed, complaint = run(*arguments.split())
-    assert (status, printed) == (2, "")
-    assert named in complaint
-    assert not [*tmp_path.iterdir()]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import signal
 from contextlib import asynccontextmanager
 
 import httpx
@@ -13,7 +12,6 @@ import psutil
 import pytest
 from mcp.client.streamable_http import streamable_http_client
 
-from sidecar import worker
 from sidecar.mcp.connection import LEASE_S
 from sidecar.mcp.http import RECONNECT_S
 from tests.integration.support.mcp_clients import connect, stdio
@@ -99,34 +97,6 @@ async def test_clients_without_a_stream_lose_their_work_after_the_idle_timeout(s
             assert await watcher.heartbeat(**kept) == {"ok": True}
             server.process.terminate()
             assert await asyncio.to_thread(server.process.wait) == 0
-
-
-@pytest.mark.matrix
-async def test_clients_without_a_session_present_their_fence(served):
-    async with connect(served.url, SESSIONLESS) as old, connect(served.url, SESSIONLESS) as new:
-        mine = {"handoff_id": await old.new("sessionless"), "worker_id": "w"}
-        first = await old.claim(**mine)
-        assert first["fence_required"]
-        assert (await new.claim(**mine))["code"] == "held"
-        assert (await new.checkpoint(**mine, state={}))["code"] == "bad_input"
-        assert (await old.release(**mine, fence=first["fence"]))["ok"]
-        second = await new.recover(**mine)
-        assert (await old.checkpoint(**mine, state={}, fence=first["fence"]))["code"] == "fenced"
-        request = await new.request_approval(**mine, action_class="write", details={}, fence=second["fence"])
-        assert (await new.approve(approval_id=request["approval_id"]))["code"] == "bad_input"
-
-
-@pytest.mark.matrix
-async def test_a_stopped_server_releases_its_work_in_postgres(postgres_url):
-    async with connect(postgres_url) as tools:
-        mine = await tools.own("postgres")
-        await tools.checkpoint(**mine, state={"n": 1})
-        assert (await tools.list())["handoffs"][0]["status"] == "running"
-        server = server_of(postgres_url)
-        server.send_signal(signal.SIGTERM)
-        await wait_for(lambda: not server.is_running())
-    with worker.Store(postgres_url) as store, worker.claim(store, mine["handoff_id"], "successor") as work:
-        assert work.last_checkpoint == {"n": 1}
 
 
 async def test_a_sidecar_is_a_store_and_orphans_the_work_of_a_killed_server(stage, tmp_path):

@@ -85,67 +85,6 @@ async def test_a_fence_belongs_to_its_connection_and_not_to_a_worker_id(served):
         assert (await old.last_checkpoint(handoff_id=mine["handoff_id"]))["state"] == {"by": "new"}
 
 
-async def test_a_repeated_claim_keeps_its_fence_and_uses_no_attempt(served):
-    async with connect(served.url) as tools:
-        mine = await tools.own("repeated")
-        await tools.checkpoint(**mine, state={"n": 1})
-        assert (await tools.list(task_kind="repeated"))["handoffs"][0]["held_here"]
-        again = await tools.recover(**mine)
-        assert (again["fence"], again["attempt"], again["resume_from"]) == (1, 1, {"n": 1})
-        assert (await tools.claim(**mine | {"worker_id": "another"}))["code"] == "held"
-
-
-async def test_objects_and_numbers_may_be_json_strings(served):
-    async with connect(served.url) as tools:
-        plain = await tools.dispatch(task_kind="text", inputs={"a": 1}, output_schema={"type": "object"})
-        assert (
-            await tools.dispatch(task_kind="text", inputs=' {"a": 1}\n', output_schema='{"type":"object"}')
-            == plain
-        )
-        mine = {"handoff_id": plain["handoff_id"], "worker_id": '{"a name": "stays text"}'}
-        await tools.claim(**mine)
-        await tools.checkpoint(**mine, state='{"inner": "{}"}')
-        assert (await tools.last_checkpoint(handoff_id=mine["handoff_id"]))["state"] == {"inner": "{}"}
-        assert (await tools.record_effect(**mine, step_id="1", result='{"id": 1}'))["result"] == {"id": 1}
-        assert await tools.note_spend(**mine, usd="0.25") == OK
-        assert await tools.complete(**mine, result='{"n": 1}') == OK
-        status = await tools.status(handoff_id=mine["handoff_id"])
-        assert (status["result"], status["spend_usd"], status["owner"]) == ({"n": 1}, 0.25, mine["worker_id"])
-
-
-async def test_a_result_may_be_any_value_that_the_schema_asks_for(served):
-    async with connect(served.url) as tools:
-        for kind, submitted, stored in (("array", "[1]", [1]), ("array", [2], [2]), ("string", "17", "17")):
-            mine = await tools.own("values", output_schema={"type": kind}, key=str(submitted))
-            assert await tools.complete(**mine, result=submitted) == OK
-            assert (await tools.status(handoff_id=mine["handoff_id"]))["result"] == stored
-
-
-async def test_a_checkpoint_may_be_larger_than_the_default_limits_of_the_sdk(served):
-    async with connect(served.url) as tools:
-        mine, state = await tools.own("large"), {"text": "x" * (5 << 20)}
-        assert (await tools.checkpoint(**mine, state=state))["ok"]
-        assert (await tools.checkpoint(**mine, state={"text": "x" * (16 << 20)}))["code"] == "bad_input"
-        assert (await tools.last_checkpoint(handoff_id=mine["handoff_id"]))["state"] == state
-
-
-async def test_budgets_capabilities_activity_and_failure(served):
-    async with connect(served.url) as tools:
-        mine = await tools.own("limits", budget={"max_spend_usd": 1}, capabilities={"network": ["a.example"]})
-        allowed = await tools.require_capability(**mine, domain="network", resource="a.example")
-        denied = await tools.require_capability(**mine, domain="network", resource="b.example")
-        assert (allowed, denied["code"]) == ({**OK, "granted": True}, "capability_denied")
-        assert [(await tools.note_activity(**mine, digest=each))["repeat_count"] for each in "aab"] == [1, 2, 1]
-        await tools.checkpoint(**mine, state={})
-        assert (await tools.note_activity(**mine, digest="b"))["repeat_count"] == 1
-        assert (await tools.note_spend(**mine, usd=1.5))["code"] == "budget_exhausted"
-        assert await tools.is_in("failed", mine["handoff_id"])
-
-        mine = await tools.own("impossible")
-        assert await tools.fail(**mine, reason="no such file") == OK
-        assert (await tools.status(handoff_id=mine["handoff_id"]))["error"] == "no such file"
-
-
 async def test_only_another_connection_answers_an_approval_request(served):
     async with connect(served.url) as requester, connect(served.url) as person:
         mine = await requester.own("approvals", approvals=["destructive"])

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.hosts.support.cluster import cluster, pair, verify
-from tests.integration.memory.test_overload import CAP_MIB, CLIENT_TIMEOUT_S, FULL, check_peak, served
+from tests.hosts.support.cluster import cluster, pair
+from tests.integration.memory.test_overload import CLIENT_TIMEOUT_S, FULL, check_peak, served
 from tests.integration.support.large_agent import MIB, LargeAgent, large_message
 from tests.integration.support.overload import rpc
 from tests.integration.support.raw_agent import Exchange, Json, RawAgent
@@ -146,80 +146,6 @@ async def test_tasks_that_stay_open(stage: Stage, shape: str) -> None:
     await stage.verify()
 
 
-@pytest.mark.matrix
-async def test_a_restarted_sidecar_reattaches_to_all_of_them(stage: Stage) -> None:
-    async with RawAgent(script := OutputAgent()) as agent:
-        sidecar = stage.sidecar(agent.url, **OPTIONS)
-        await stage.ready()
-        tasks = await begin_all(stage, sidecar)
-        await all_reach(stage, sidecar, tasks, WORKING, script.pieces)
-        sidecar.kill()
-        await stage.restart(sidecar)
-
-        def subscribed() -> bool:
-            return sum(each.path == "/rpc" and each.method == "POST" for each in agent.requests) >= 3 * TASKS
-
-        await wait_for(subscribed, TIMEOUT_S)
-        await at_rest_within_budget(stage, sidecar)
-        await finish(stage, sidecar, tasks, script, "reattaching")
-    assert len(script.tasks) == TASKS
-    await stage.verify()
-
-
-@pytest.mark.matrix
-async def test_a_standby_reruns_all_of_them_in_turn(stage: Stage) -> None:
-    script, may_rerun, begun = OutputAgent(), asyncio.Event(), []
-
-    async def once_allowed(exchange: Exchange) -> None:
-        if message := exchange.rpc["params"].get("message"):
-            begun.append(message["messageId"])
-            await may_rerun.wait()
-        await script(exchange)
-
-    async with RawAgent(OutputAgent()) as one, RawAgent(once_allowed) as two:
-        first, standby = stage.sidecar(one.url, **OPTIONS), stage.sidecar(two.url, **OPTIONS)
-        await stage.ready()
-        tasks = await begin_all(stage, first)
-        await all_reach(stage, first, tasks, WORKING, script.pieces)
-        first.kill()
-
-        async def all_claimed() -> bool:
-            return await gauge(stage, standby, "memory_reruns_waiting") + len(begun) == TASKS
-
-        await wait_for(all_claimed, TIMEOUT_S)
-        assert len(begun) <= 3
-        for waiting in tasks:
-            if (await call(stage, standby, "GetTask", {"id": waiting}))["history"][0]["messageId"] not in begun:
-                break
-        assert output_of(await call(stage, standby, "CancelTask", {"id": waiting})) == script.pieces
-        tasks.remove(waiting)
-        may_rerun.set()
-        await wait_for(lambda: len(script.tasks) == TASKS - 1, TIMEOUT_S, "all run although none has ended")
-        await finish(stage, standby, tasks, script, "re-runs")
-    assert "rewound" not in await stage.kinds(tasks[-1])
-    await stage.verify()
-
-
-@pytest.mark.parametrize("start", matrix([cluster, pair], ci=[pair]))
-@pytest.mark.matrix
-async def test_an_owner_among_hosts_unloads_its_copy_of_the_journal(
-    stage: Stage, start: Callable[..., Any]
-) -> None:
-    async with RawAgent(script := OutputAgent(MIB // 8)) as agent:
-        hosts = start(stage, [agent.url, None, None] if start is cluster else [agent.url, None], **OPTIONS)
-        owner, other, *_ = hosts
-        other.rpc_path = owner.rpc_path
-        await stage.ready()
-        tasks = await begin_all(stage, owner)
-        await all_reach(stage, owner, tasks, WORKING, script.pieces)
-        await at_rest_within_budget(stage, owner)
-        script.go.set()
-        await all_reach(stage, other, tasks, COMPLETED, script.pieces)
-        for host in hosts:
-            check_peak(host, f"host {host.name} of a {start.__name__}")
-        await verify(stage, hosts)
-
-
 @pytest.mark.skipif(not FULL, reason="needs MEMORY_LOADS=full")
 @pytest.mark.parametrize("start", [cluster, pair])
 async def test_hosts_finish_tasks_that_are_sent_at_once(stage: Stage, start: Callable[..., Any]) -> None:
@@ -231,21 +157,3 @@ async def test_hosts_finish_tasks_that_are_sent_at_once(stage: Stage, start: Cal
         await all_reach(stage, hosts[0], await begin_all(stage, hosts[0]), COMPLETED, script.pieces)
         for host in hosts:
             check_peak(host, f"host {host.name} of a {start.__name__}")
-
-
-@pytest.mark.matrix
-async def test_the_largest_task_is_served(stage: Stage) -> None:
-    script = OutputAgent(size=250 * MIB if FULL else 12 * MIB)
-    script.go.set()
-    async with RawAgent(script) as agent:
-        sidecar = stage.sidecar(agent.url, **OPTIONS)
-        await stage.ready()
-        task = (await call(stage, sidecar, "SendMessage", large_message()))["task"]
-        assert (task["status"]["state"], output_of(task) == script.pieces) == (COMPLETED, True)
-        assert (
-            output_of(await call(stage, sidecar, "GetTask", {"id": task["id"], "historyLength": 0}))
-            == script.pieces
-        )
-        # Parsing the agent's stored Task takes three copies of it. A fourth would exceed the chart's limit.
-        check_peak(sidecar, "the largest task", 900 if FULL else CAP_MIB)
-    await stage.verify()

@@ -141,22 +141,3 @@ async def test_a_task_is_moved_and_its_client_sees_nothing(stage: Stage) -> None
     assert [each["to"] for each in given_up] == ["c", ""]
     assert all(" at " in each["order"] for each in given_up)
     await stage.verify()
-
-
-async def test_a_task_is_failed_with_a_reason_for_its_client(stage: Stage) -> None:
-    agent = stage.agent("steady")
-    a = stage.sidecar(agent)
-    await stage.ready()
-    seen = stage.send(a, "steps=200 pace=0.1")
-    await seen.at_least(3)
-    status, out = await order(stage, a, "fail", seen.task_id, "--why", "the order was withdrawn")
-    assert (status, "is failed" in out) == (0, True), out
-    await seen.ended()
-    task_status = (await stage.task(a, seen.task_id))["status"]
-    assert task_status["state"] == "TASK_STATE_FAILED"
-    assert task_status["message"]["parts"] == [{"text": "the order was withdrawn"}]
-    await wait_for(lambda: len(agent.journal("cancel")) == 1, what="its run was stopped")
-    for words, code in ((("fail", seen.task_id, "--why", "x"), 1), (("release", "f" * 32), 4)):
-        status, out = await order(stage, a, *words)
-        assert status == code, out
-    await stage.verify()

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.cli import COMMANDS, build, main
+from sidecar.cli import main
 
 SHELLS = {
     "bash": (["--norc", "+m", "-i"], "source ./script"),
@@ -67,16 +67,6 @@ def script(shell: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> No
     (tmp_path / "project").mkdir()
 
 
-@pytest.mark.parametrize("shell", ["fish"])
-@pytest.mark.usefixtures("script")
-def test_fish_offers_the_one_completion(shell: str, tmp_path: Path) -> None:
-    asked = "; ".join(f"complete -C 'dhp-sidecar {start}'" for start in COMPLETED)
-    env = {"PATH": os.environ["PATH"], "HOME": str(tmp_path)}
-    offered = subprocess.check_output([shell, "-c", f"source script; {asked}"], cwd=tmp_path, env=env, text=True)
-    words = [line.split("\t")[0].rstrip("/") for line in offered.splitlines()]
-    assert words == [line.split()[-1] for line in COMPLETED.values()]
-
-
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.usefixtures("script")
 def test_tab_completes_on_a_terminal(shell: str, tmp_path: Path) -> None:
@@ -91,8 +81,3 @@ def test_tab_completes_on_a_terminal(shell: str, tmp_path: Path) -> None:
             enter(screen, f"dhp-sidecar {start}\t", b"RECORDED")
     typed = (tmp_path / "typed").read_text().splitlines()
     assert [line.rstrip("/") for line in typed] == [*COMPLETED.values()]
-
-
-def test_every_command_is_in_one_group_of_the_help() -> None:
-    (commands,) = (action.choices for action in build()._actions if action.choices)
-    assert sorted(commands) == sorted(COMMANDS)

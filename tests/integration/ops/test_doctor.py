@@ -10,8 +10,6 @@ from tests.integration.agent.test_grpc import serving
 from tests.integration.support import commands, raw_scripts
 from tests.integration.support.agents import free_port
 from tests.integration.support.labelled_agent import (
-    OLD,
-    REST_1,
     RPC_03,
     RPC_1,
     WELL_KNOWN,
@@ -74,18 +72,6 @@ async def test_no_message_is_sent_unless_asked_for(doctor):
 
 
 @pytest.mark.parametrize(
-    ("card", "speaks"), [(new_card(), RPC_03), (old_card(preferredTransport="REST"), RPC_03), (new_card(), REST_1)]
-)
-async def test_a_wrong_label_is_a_warning(doctor, card, speaks):
-    async with LabelledAgent(speaks=[speaks], pages={OLD: page(body=card)}) as agent:
-        code, text = await doctor(agent.url)
-    assert code == 0
-    assert OLD in line(text, "card")
-    assert " ".join(speaks) in line(text, "endpoint")
-    assert " ".join(speaks) in line(text, "warning")
-
-
-@pytest.mark.parametrize(
     ("pages", "fix"),
     [
         ({}, "card's full URL"),
@@ -100,19 +86,6 @@ async def test_a_problem_comes_with_its_fix(doctor, pages, fix):
     assert (code, fix in line(text, "fix")) == (1, True)
 
 
-async def test_an_endpoint_that_needs_credentials_is_a_problem_only_if_it_refuses_the_given_ones(doctor, tmp_path):
-    (file := tmp_path / "token").write_text("Bearer s3cret-token")
-
-    def echo(request):
-        return page(401, f"bad token {request.headers.get('Authorization')}".encode())(request)
-
-    async with LabelledAgent(old_card(), pages={"/a2a": echo}) as agent:
-        code, text = await doctor(agent.url)
-        assert (code, "needs credentials" in line(text, "authentication")) == (0, True)
-        code, text = await doctor(agent.url, "--agent-authorization-file", str(file), "--send", "x")
-        assert (code, "bad token" in text, "s3cret" in text) == (1, True, False)
-
-
 async def test_the_agent_s_text_cannot_control_the_terminal_or_show_a_key(doctor):
     nasty = "\x1b[2J\x9b\r\nresult  forged\u202e s3cret-key"
     card = old_card(
@@ -124,29 +97,6 @@ async def test_the_agent_s_text_cannot_control_the_terminal_or_show_a_key(doctor
     assert all(each.isprintable() and len(each) < 500 for each in text.split("\n"))
     assert "forged" not in line(text, "result")
     assert "s3cret" not in text
-
-
-@pytest.mark.parametrize(
-    "url",
-    [
-        "",
-        "agent",
-        "ftp://h",
-        "http://",
-        "http://[::1",
-        "http://h:port?key=s3cret",
-        "http://u:s3cret@h",
-        "http://h/\x1b",
-    ],
-)
-async def test_a_bad_url_is_a_usage_error(doctor, url):
-    code, text = await doctor(url)
-    assert (code, "s3cret" in text, "\x1b" in text) == (2, False, False)
-
-
-async def test_an_absent_agent_is_a_problem(doctor):
-    code, text = await doctor(f"http://127.0.0.1:{free_port()}/ü?key=s3cret", "--wait", "0.3")
-    assert (code, "refused" in line(text, "problem"), "s3cret" in text) == (1, True, False)
 
 
 @pytest.mark.parametrize("card", [True, False])

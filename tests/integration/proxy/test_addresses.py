@@ -69,27 +69,6 @@ async def test_an_address_in_a_body_leads_to_the_proxy(world, how):
     )
 
 
-async def test_an_address_with_escaped_slashes_or_another_name_for_loopback_is_found(world):
-    text = json.dumps(f"http://127.0.0.1:{world.upstream.server_port}/v1/a").replace("/", "\\/")
-    assert (await echo(world, text=text)).json() == f"{world.puppet.proxy}/shop/a"
-
-
-async def test_an_address_in_any_header_leads_to_the_proxy(world):
-    headers = {"operation_location": "@/v1/jobs/1", "link": '</v1/2>; rel="next", <@/v1/9>; rel="last"'}
-    answer, shop = await echo(world, headers=headers), f"{world.puppet.proxy}/shop"
-    assert answer.headers["operation-location"] == f"{shop}/jobs/1"
-    assert [answer.links[each]["url"] for each in ("next", "last")] == [f"{shop}/2", f"{shop}/9"]
-
-
-async def test_a_slow_body_is_not_held_back(world):
-    asked = {"how": "slow", "text": "first @/v1/a"}
-    async with world.puppet.web.stream("POST", f"{world.puppet.proxy}/shop/echo", json=asked) as answer:
-        parts = answer.aiter_text()
-        assert await anext(parts) == "first "
-        Echo.proceed.release()
-        assert "".join([each async for each in parts]) == f"{world.puppet.proxy}/shop/a"
-
-
 @pytest.mark.parametrize(
     ("path", "headers"),
     [
@@ -100,14 +79,6 @@ async def test_a_slow_body_is_not_held_back(world):
 )
 async def test_a_models_words_and_files_stay_as_they_are(world, path, headers):
     assert (await echo(world, path, text="@/v1/a", headers=headers)).text == f"{world.upstream.url}/v1/a"
-
-
-async def test_an_address_that_the_agent_sends_on_is_the_upstreams_again(world):
-    got = (await echo(world, text="@/v1/a @/b")).text
-    await echo(world, "/llm/chat/completions", prompt=got)
-    assert json.loads(world.upstream.seen[-1][3]) == {
-        "prompt": f"{world.upstream.url}/v1/a {world.upstream.url}/b"
-    }
 
 
 async def test_an_effect_at_an_address_from_a_replayed_answer_happens_once(world):

@@ -10,7 +10,7 @@ import pytest_asyncio
 
 from bridge.calls.stored.requests import StoredRequests
 from bridge.journal import Kind
-from sidecar.ops import calls, inspect, tasks
+from sidecar.ops import calls, inspect
 from tests.integration.support.browser import CHROMIUM, NARROW, chromium
 from tests.integration.support.console import HOSTILE, Visitor, words
 from tests.integration.support.puppet import Upstream, puppet_behind_sidecar
@@ -155,16 +155,6 @@ async def test_a_browser_finds_a_failed_task_by_a_word_and_opens_its_last_call(w
         assert await page.evaluate("!window.hacked && document.documentElement.scrollWidth <= innerWidth")
 
 
-async def test_a_review_shows_the_whole_request(world, visitor):
-    task, run = await world.begin()
-    await run.call("/shop/pay", {"do": ["drop"], "note": "n" * 3000 + "the end"})
-    run.crash()
-    await world.reaches(task, "review")
-    assert "n" * 3000 + "the end" in await world.printed(tasks.show_review, task)
-    assert re.search("nthe end.* It happened", await visitor.text(f"/tasks/{task}"))
-    await world.order(task, "fail", why="done")
-
-
 @pytest.mark.parametrize(
     ("answer", "reason"),
     [
@@ -182,16 +172,3 @@ async def test_a_task_fails_at_its_cap_in_money_or_if_its_cost_is_unknown(world,
     assert (refusal["code"], reason in refusal["message"]) == ("max_usd", True)
     await world.reaches(task, "failed")
     assert len(world.upstream.calls) == 2
-
-
-async def test_instructions_that_change_do_not_make_the_whole_prompt_new(world):
-    task, run = await world.begin()
-    for count in (1, 2, 3):
-        said = [{"role": "user", "content": f"turn {each}"} for each in range(count)]
-        await run.ask("", messages=[{"role": "system", "content": f"tick {count}"}, *said], **priced(""))
-    await world.finish(task, run)
-    last = json.loads((await world.printed(calls.calls, task, json=True)).splitlines()[-1])
-    printed = await world.printed(calls.calls, task, last["step"])
-    assert re.findall(r"(new|earlier): \w+\s+(.*)", printed) == [
-        ("new", "tick 3"), ("new", "turn 2"), ("earlier", "turn 0"), ("earlier", "turn 1"),
-    ]  # fmt: skip

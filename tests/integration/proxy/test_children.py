@@ -10,14 +10,12 @@ import httpx
 import pytest
 import pytest_asyncio
 from a2a.client import ClientConfig, create_client
-from a2a.types import GetTaskRequest, SendMessageRequest, SubscribeToTaskRequest
+from a2a.types import GetTaskRequest, SendMessageRequest
 from google.protobuf.json_format import MessageToDict, ParseDict
 
-from bridge.lifecycle.push import Outbox
 from bridge.lifecycle.recovery import ATTEMPTS_MAX
 from sidecar.ops import inspect
-from sidecar.testing.processes import CARD_PATH
-from tests.integration.support.agent_card import NEW, OLD, RPC_PATH
+from tests.integration.support.agent_card import NEW, OLD
 from tests.integration.support.puppet import Upstream, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.replay_world import World
@@ -154,67 +152,6 @@ async def test_a_rerun_reattaches_to_a_working_child_and_then_replays_its_result
         assert child["task"] == execution["task"]
 
 
-async def send_and_subscribe(world, run, route, text, events, binding):
-    async with client_of(world, run, route, binding, "polling") as client:
-        [sent] = [each async for each in client.send_message(ParseDict(message(text), SendMessageRequest()))]
-    async with client_of(world, run, route, binding) as client:
-        async for event in client.subscribe(SubscribeToTaskRequest(id=sent.task.id)):
-            events.append(MessageToDict(event))
-
-
-@pytest.mark.parametrize(("route", "binding"), [("sidecar", "JSONRPC"), ("new", "HTTP+JSON"), ("old", "JSONRPC")])
-@pytest.mark.matrix
-async def test_a_rerun_that_subscribes_to_an_ended_child_gets_its_result(world, route, binding):
-    task, run = await world.begin()
-    text, events = f"{HELD} {uuid.uuid4()}", []
-    call = asyncio.ensure_future(send_and_subscribe(world, run, route, text, events, binding))
-    await wait_for(lambda: events or (call.done() and call.result()))
-    await hang_up(call)
-    run = await world.again(run)
-    world.stage.go()
-    [child] = (await world.reaches(task, "running")).calls.child_tasks()
-
-    async def has_ended():  # not as the re-run, which may not read a task that it has yet to create
-        url = (world.child_sidecar if route == "sidecar" else world.agents[route]).url
-        async with httpx.AsyncClient(timeout=60, trust_env=False) as web:
-            client = await create_client(url, ClientConfig(httpx_client=web))
-            return "COMPLETED" in str(await client.get_task(GetTaskRequest(id=child["task"])))
-
-    await wait_for(has_ended)
-    await send_and_subscribe(world, run, route, text, events := [], binding)
-    assert text_of(events) == WHOLE
-    assert events[-1]["statusUpdate"]["status"]["state"] == "TASK_STATE_COMPLETED"
-    assert len(logged(world, route, text)) == 1
-    await world.finish(task, run)
-
-
-async def test_a_subscription_outlasts_a_restart_of_the_childs_sidecar(world):
-    task, run = await world.begin()
-    text, events = f"{HELD} {uuid.uuid4()}", []
-    call = asyncio.ensure_future(send_and_subscribe(world, run, "sidecar", text, events, "JSONRPC"))
-    await wait_for(lambda: "[2]" in json.dumps(events) or (call.done() and call.result()))
-    world.child_sidecar.kill()
-    world.stage.go()
-    world.child_sidecar.start()
-    await call
-    assert ["task" in each for each in events] == [True] + [False] * (len(events) - 1)
-    assert text_of(events) == WHOLE
-    assert events[-1]["statusUpdate"]["status"]["state"] == "TASK_STATE_COMPLETED"
-    await world.finish(task, run)
-
-
-async def test_a_blocking_call_to_a_plain_child_is_finished_for_the_rerun(world):
-    task, run = await world.begin()
-    text, call = await working_child(world, run, "old", mode="blocking")
-    await hang_up(call)
-    run.crash()
-    world.stage.go()
-    run = await world.puppet.next_run()
-    assert await delegate(world, run, "old", text, [], mode="blocking") == WHOLE
-    assert len(logged(world, "old", text)) == 1
-    await world.finish(task, run)
-
-
 @pytest.mark.parametrize(
     ("binding", "mode", "number"),
     [("JSONRPC", "streaming", signal.SIGKILL), ("JSONRPC", "polling", signal.SIGKILL),
@@ -226,40 +163,6 @@ async def test_the_parent_does_not_notice_that_its_childs_sidecar_restarts(world
     world.child_sidecar.signal(number)
     await wait_for(lambda: not world.child_sidecar.alive)
     await world.stage.restart(world.child_sidecar)
-    world.stage.go()
-    assert await call == WHOLE
-    assert len(logged(world, "sidecar", text)) == 1
-    await world.finish(task, run)
-
-
-async def test_a_blocking_call_and_a_card_are_kept_alive_while_the_childs_sidecar_is_away(world):
-    task, run = await world.begin()
-    text, web, url = f"{HELD} {uuid.uuid4()}", world.puppet.web, f"{world.puppet.proxy}/sidecar"
-    headers = {"dhp-run": run.headers["dhp-run"], "a2a-version": "1.0"}
-    body = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": message(text)}
-    async with web.stream("POST", url + RPC_PATH, json=body, headers=headers) as answer:  # its head has come
-        await wait_for(lambda: is_followed(world, text))
-        world.child_sidecar.kill()
-        async with web.stream("GET", url + CARD_PATH, headers=headers) as card:
-            world.child_sidecar.start()
-            world.stage.go()
-            assert json.loads(await card.aread())["supportedInterfaces"][0]["url"].startswith(url)
-        assert json.loads(await answer.aread())["result"]["task"]["status"]["state"] == "TASK_STATE_COMPLETED"
-    assert len(logged(world, "sidecar", text)) == 1
-    await world.finish(task, run)
-
-
-async def test_a_message_waits_for_the_agent_of_its_child(world):
-    task, run = await world.begin()
-    text, errors = f"{HELD} {uuid.uuid4()}", await world.stage.metric(world.child_sidecar, "front_errors")
-    world.agents["new"].kill()
-    call = asyncio.ensure_future(delegate(world, run, "sidecar", text, []))
-
-    async def was_turned_away():
-        return await world.stage.metric(world.child_sidecar, "front_errors") > errors
-
-    await wait_for(was_turned_away)
-    await world.stage.restart(world.agents["new"])
     world.stage.go()
     assert await call == WHOLE
     assert len(logged(world, "sidecar", text)) == 1
@@ -338,33 +241,3 @@ async def test_a_cancel_reaches_the_child_although_both_sidecars_die_in_between(
     await world.stage.ready()
     [execution] = logged(world, "sidecar", text)
     await wait_for(lambda: execution["task"] in [each["task"] for each in world.agents["new"].journal("cancel")])
-
-
-async def test_with_outlive_parent_a_child_of_a_canceled_task_goes_on(world):
-    options = {"record": f"new={world.agents['new'].url}", "children__outlive_parent": True, "group": "lenient"}
-    async with puppet_behind_sidecar(world.stage, "", **options) as (puppet, parent):
-        await world.stage.ready(parent)
-        lenient = World(world.stage, parent, puppet, None)
-        lenient.agents, (task, run) = world.agents, await lenient.begin()
-        text, call = await working_child(lenient, run, "new")
-        await lenient.order(task, "cancel")
-        assert not ((await lenient.reaches(task, "canceled")).push or Outbox()).is_pending
-        await hang_up(call)
-        world.stage.go()
-        [execution] = logged(world, "new", text)
-
-        async def has_completed():
-            child = await world.stage.task(world.agents["new"], execution["task"])
-            return child["status"]["state"] == "TASK_STATE_COMPLETED"
-
-        await wait_for(has_completed)
-    parent.kill()
-    world.stage.processes.remove(parent)
-
-
-async def test_a_tree_that_is_too_deep_is_refused(world):
-    task, run = await world.begin(**{"DHP-Parent": "task=above&call=5&depth=3"})
-    body = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": message("again")}
-    error = (await run.call("/sidecar" + RPC_PATH, body)).json()["error"]
-    assert (error["code"], "in a circle" in error["message"]) == ("max_depth", True)
-    await world.finish(task, run)

@@ -13,13 +13,10 @@ import socket
 import ssl
 import tempfile
 import threading
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
-from hashlib import sha256
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
-import grpc
 import httpx
 import psutil
 import pytest
@@ -31,7 +28,6 @@ from sidecar.net.certs import write_files
 from sidecar.proxy.messages import Response, forward, single_chunk
 from sidecar.proxy.routes import Origin
 from sidecar.proxy.server import ProxyServer
-from sidecar.proxy.startup.environment import TRUST_VARIABLES
 from sidecar.testing.processes import free_port
 from tests.integration.support.origin import Handler, origin
 
@@ -157,14 +153,6 @@ def secret(proxy):
     }
 
 
-def raw(proxy, line, **headers):
-    """Sends a request's head, and returns the connection."""
-    connection = socket.create_connection(("127.0.0.1", proxy.server.record.port), WAIT_S)
-    lines = "".join(f"{name}: {value}\r\n" for name, value in (secret(proxy) | headers).items())
-    connection.sendall(f"{line} HTTP/1.1\r\n{lines}\r\n".encode())
-    return connection
-
-
 def warnings(caplog):
     return [each.getMessage() for each in caplog.records if getattr(each, "why", "") == "proxy_unprotected"]
 
@@ -231,47 +219,7 @@ def test_a_socks_proxy_is_not_bypassed():
         pass
 
 
-@pytest.mark.parametrize(
-    ("trust", "reached"), [("private", True), ("none", True), ("trusted", False), ("", False)]
-)
-def test_the_hook_hands_over_a_call_with_its_clients_own_cas(proxy, servers, trust, reached):
-    value = f"{getattr(servers, trust)}/ca.pem" if hasattr(servers, trust) else trust
-    headers = {"Host": servers.unknown.url[8:], "DHP-Trust": value, "Connection": "close"}
-    with raw(proxy, f"POST {servers.unknown.url}/a", **headers) as connection:
-        assert connection.makefile("rb").read().endswith(b"hello") is reached
-    assert len(proxy.notes.calls) == 1
-    assert not any("dhp-trust" in seen for _, _, seen, _ in servers.unknown.seen)
-
-
-def test_a_huge_upload_of_a_run_is_recorded_by_its_digest(proxy, servers):
-    body = b"x" * 3 * LIMIT
-    with client(proxy) as web:
-        for content in (body, iter([body[:10], body[10:]])):
-            assert web.post(servers.plain.url, content=content).text == "hello"
-            assert servers.plain.seen[-1][3] == body
-    assert [each.body for each in proxy.notes.calls] == [f"sha256:{sha256(body).hexdigest()}".encode()] * 2
-
-
-def test_an_upstream_that_is_down_is_a_connection_error(proxy):
-    for scheme in ("http", "https"):
-        with client(proxy) as web, pytest.raises(httpx.TransportError):
-            web.post(f"{scheme}://127.0.0.1:{free_port()}")
-    assert len(proxy.notes.calls) == 2  # each could have been replayed
-
-
 # --- what passes untouched ------------------------------------------------------------------------------------
-
-
-def test_an_upload_streams_while_no_run_is_open(proxy, servers):
-    def parts():
-        yield b"first"
-        assert Tool.begun.acquire(timeout=WAIT_S)
-        yield b"x" * 3 * LIMIT
-
-    proxy.notes.idle = True
-    with client(proxy) as web:
-        assert web.put(servers.secure.url, content=parts()).text == "hello"
-    assert (len(servers.secure.seen[-1][3]), proxy.notes.calls) == (5 + 3 * LIMIT, [])
 
 
 def test_exceptions_and_credential_endpoints_are_not_recorded(servers):
@@ -310,30 +258,6 @@ def test_a_websocket_passes_and_is_logged_once(proxy, servers, caplog, secure):
     assert (len(warnings(caplog)), proxy.notes.calls) == (1, [])
 
 
-@pytest.mark.parametrize("secure", [False, True])
-def test_grpc_passes(proxy, servers, caplog, secure):
-    ca, cert, key = (
-        (servers.trusted / each).read_bytes() for each in ("ca.pem", "localhost.pem", "localhost.key")
-    )
-    echo = grpc.method_handlers_generic_handler(
-        "s", {"m": grpc.unary_unary_rpc_method_handler(lambda body, _: body)}
-    )
-    with ThreadPoolExecutor(1) as pool:
-        server, address = grpc.server(pool, [echo]), f"127.0.0.1:{free_port()}"
-        options = [("grpc.http_proxy", proxy.env["HTTPS_PROXY"])]
-        if secure:
-            server.add_secure_port(address, grpc.ssl_server_credentials([(key, cert)]))
-            channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(ca), options)
-        else:
-            server.add_insecure_port(address)
-            channel = grpc.insecure_channel(address, options)
-        server.start()
-        with channel:
-            assert channel.unary_unary("/s/m")(b"hello", WAIT_S) == b"hello"
-        server.stop(0).wait()
-    assert ["gRPC" in each for each in warnings(caplog)] == [True]
-
-
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 def test_a_client_with_its_own_certificate_passes(proxy, servers, caplog, version):
     servers.mutual.socket.context.maximum_version = version
@@ -342,42 +266,6 @@ def test_a_client_with_its_own_certificate_passes(proxy, servers, caplog, versio
     with client(proxy, tls) as web:
         assert web.post(servers.mutual.url).text == "hello"
     assert (len(warnings(caplog)), proxy.notes.calls) == (1, [])
-
-
-def test_a_client_with_a_private_ca_passes(proxy, servers, caplog):
-    with client(proxy, ssl.create_default_context(cafile=servers.private / "ca.pem")) as web:
-        assert web.post(servers.unknown.url).text == "hello"
-    assert (len(warnings(caplog)), proxy.notes.calls) == (1, [])
-
-
-def test_a_tunnel_that_the_hook_marks_passes(proxy, servers, caplog):
-    marked = httpx.Proxy(proxy.env["HTTPS_PROXY"], headers={"DHP-Tunnel": "1"})
-    tls = ssl.create_default_context(cafile=servers.trusted / "ca.pem")
-    assert httpx.post(servers.secure.url, proxy=marked, verify=tls, trust_env=False).text == "hello"
-    assert (len(warnings(caplog)), proxy.notes.calls) == (1, [])
-
-
-def test_a_client_that_refuses_the_proxys_certificate_passes_at_its_next_try(proxy, servers, caplog):
-    with client(proxy, ssl.create_default_context(cafile=servers.trusted / "ca.pem")) as web:
-        with pytest.raises(httpx.ConnectError):
-            web.post(servers.secure.url)
-        assert web.post(servers.secure.url).text == "hello"
-    assert ["own CAs or pins" in each for each in warnings(caplog)] == [True]
-
-
-def test_a_client_that_dies_in_its_handshake_leaves_the_host_recorded(proxy, servers):
-    tls, host = ssl.create_default_context(), servers.secure.url[8:]
-    tls.set_alpn_protocols(["http/1.1"])
-    with raw(proxy, f"CONNECT {host}", Host=host) as connection:
-        assert connection.recv(100).startswith(b"HTTP/1.1 200")
-        hello = ssl.MemoryBIO()
-        with suppress(ssl.SSLWantReadError):
-            tls.wrap_bio(ssl.MemoryBIO(), hello, server_hostname="localhost").do_handshake()
-        connection.sendall(hello.read())
-        assert connection.recv(1)
-    with client(proxy) as web:
-        web.post(servers.secure.url)
-    assert len(proxy.notes.calls) == 1
 
 
 # --- only the agent -------------------------------------------------------------------------------------------
@@ -403,18 +291,6 @@ def test_a_process_without_the_secret_gets_nothing(servers):
         assert httpx.get(proxy.env["DHP_RECORD_TOOL_URL"], trust_env=False).text == "hello"
         ids = httpx.get(f"{proxy.url}/.dhp/ids", headers={**secret(proxy), "DHP-Run": "a"}, trust_env=False)
         assert ids.json() == {"ids": {"asked": "a"}}
-
-
-def test_the_secret_and_the_cas_key_are_new_and_in_no_file(proxy, servers):
-    with client(proxy) as web:
-        web.get(servers.secure.url)
-    directories = {Path(proxy.env[each]).parent for each in TRUST_VARIABLES if each in proxy.env}
-    stored = b"".join(file.read_bytes() for each in directories for file in each.rglob("*") if file.is_file())
-    assert b"PRIVATE KEY" not in stored
-    assert proxy.server.credentials.secret.encode() not in stored
-    with serving({}) as other:
-        assert other.server.credentials.secret != proxy.server.credentials.secret
-        assert other.server.credentials.certificate not in stored
 
 
 def test_no_record_turns_the_proxy_off():

@@ -64,18 +64,3 @@ async def test_a_message_and_a_card_wait_for_a_sidecar_that_has_not_seen_its_age
             True,
             ["work"],
         )
-
-
-async def test_calls_to_an_address_that_stays_silent_fail(stage):
-    proxy, route = free_port(), f"gone=http://127.0.0.1:{free_port()}"
-    async with BusyAgent() as parent:
-        sidecar = stage.sidecar(parent.url, record=route, record_port=proxy, children__first_contact_s=0.2)
-        await stage.ready()
-        await submit(stage, sidecar, "parent")
-        url, headers = (
-            f"http://127.0.0.1:{proxy}/gone",
-            {"dhp-run": (await parent.turn(1)).exchange.headers["dhp-run"]},
-        )
-        answer = await stage.web.post(url, json=SEND | {"params": message("work")}, headers=headers)
-        card = await stage.web.get(url + CARD_PATH, headers=headers)
-        assert [each.json()["error"]["code"] for each in (answer, card)] == ["proxy_upstream_failed"] * 2

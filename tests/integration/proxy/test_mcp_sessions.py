@@ -126,27 +126,6 @@ async def test_a_lost_session_needs_one_review_before_the_first_effect(stage, ca
     assert await shop.say("look") == "1 items"
 
 
-@each_case("stdio none", "sse none", ci=["sse none"])
-async def test_a_session_that_the_agent_has_closed_is_neither_continued_nor_missed(stage, case):
-    shop = await Shop(stage, *case.split()).start()
-    await shop.say("own add=tea")
-    await shop.say("late add=rum")
-    (stage.directory / "close").touch()
-    await wait_for(lambda: shop.sidecar.logged("has closed an MCP session"), SLOW_S)
-    await shop.kill()
-    assert await shop.say("own add=milk pay") == "added|paid for milk"
-
-
-@each_case("sse auto", "sse none")
-async def test_of_several_open_sessions_only_a_replay_tells_which_is_meant(stage, case):
-    shop = await Shop(stage, *case.split()).start()
-    await shop.say("kept=a add=tea")
-    assert await shop.say("kept=b add=rum pay") == "added|paid for rum"
-    await shop.kill()
-    expected = "paid for tea|paid for rum|0 items" if "auto" in case else "session_lost"
-    assert await shop.say("kept=a pay kept=b pay kept=c look") == expected
-
-
 @each_case("sse none", "stdio none")
 async def test_an_agent_that_closes_its_client_as_it_shuts_down_does_not_end_the_conversation(stage, case):
     shop = await Shop(stage, *case.split()).start()

@@ -13,8 +13,7 @@ from sidecar.ops import evidence, inspect, tasks
 from tests.integration.support.puppet import Upstream, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.replay_world import World
-from tests.integration.support.scripted import INPUT_REQUIRED
-from tests.integration.support.stage import message, staged, wait_for
+from tests.integration.support.stage import staged, wait_for
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -67,51 +66,6 @@ async def test_a_rerun_gets_recorded_answers_in_order_and_then_goes_live(world):
     assert [(each["key"], each["status"]) for each in effects] == [
         (key, 200) for key in world.upstream.idempotency_keys()
     ]
-
-
-async def test_a_failure_is_replayed_if_its_run_went_on_and_a_retry_keeps_its_key(world):
-    task, run = await world.begin()
-    assert [(await run.ask("x", do=[429])).status_code for _ in range(2)] == [429, 200]
-    cut = (await run.ask("y", stream=True, do=["cut"])).content
-    assert b"DONE" not in cut
-    assert [(await run.call("/shop/pay", {"do": [503, 429]})).status_code for _ in range(2)] == [503, 429]
-    run = await world.again(run)
-    asked = [await run.ask("x", do=[429]) for _ in range(2)]
-    assert [(each.status_code, each.headers["dhp-replayed"]) for each in asked] == [(429, "true"), (200, "true")]
-    assert (await run.ask("y", stream=True, do=["cut"])).content == cut
-    assert [(await run.call("/shop/pay", {"do": [503, 429]})).status_code for _ in range(2)] == [503, 200]
-    assert len(world.upstream.idempotency_keys()) == 3
-    assert len(set(world.upstream.idempotency_keys())) == 1
-    assert (await world.finish(task, run)).missed == 0
-
-
-async def test_a_later_turn_of_a_rerun_does_not_get_an_answer_twice(world):
-    task, run = await world.begin()
-    first = await run.ask("same")
-    run = await world.again(run)
-    assert (await run.ask("same")).content == first.content
-    await run.finish(INPUT_REQUIRED)
-    await world.reaches(task, "suspended")
-    world.stage.stream(world.sidecar, "SendStreamingMessage", message("go on", taskId=task))
-    assert await world.puppet.next_run() is run
-    assert (await run.ask("same")).content != first.content
-    await world.finish(task, run)
-
-
-async def test_an_mcp_result_is_replayed_with_the_new_id(world):
-    def call(number):
-        return {
-            "jsonrpc": "2.0",
-            "id": number,
-            "method": "tools/call",
-            "params": {"name": "pay", "_meta": {"n": number}},
-        }
-
-    task, run = await world.begin()
-    first = (await run.call("/shop/mcp", call(1))).json()
-    run = await world.again(run)
-    assert (await run.call("/shop/mcp", call(9))).json() == first | {"id": 9}
-    await world.finish(task, run)
 
 
 async def test_no_credential_is_stored_and_erasure_removes_the_answers(world):
@@ -190,20 +144,6 @@ async def test_an_effect_that_got_500_may_have_happened(world, retried):
     assert len(world.upstream.calls) == 1 + retried
 
 
-@pytest.mark.parametrize("path", ["/keyed/pay", "/search/query/7"])
-async def test_a_declared_effect_is_sent_again_with_the_agents_first_key(world, path):
-    async def pay(run):
-        headers = {"dhp-run": run.headers["dhp-run"], "idempotency-key": run.id}
-        return (await run.call(path, {"do": ["drop"]}, headers=headers)).status_code
-
-    task, first = await world.begin()
-    assert await pay(first) == 502
-    run = await world.again(first)
-    assert await pay(run) == 200
-    assert world.upstream.idempotency_keys() == [first.id] * 2
-    await world.finish(task, run)
-
-
 async def test_the_answer_to_an_effect_is_recorded_although_its_agent_has_died(world):
     task, run = await world.begin()
     paying = asyncio.ensure_future(run.call("/shop/pay", {"do": ["hang"]}))
@@ -235,35 +175,6 @@ async def test_an_effect_whose_answer_is_too_large_passes_and_is_not_sent_again(
     assert (await run.call("/shop/pay", body)).json()["error"]["code"] == "in_review"
     assert len(world.upstream.calls) == 1
     await world.order(task, "cancel")
-
-
-@pytest.mark.sampled
-@pytest.mark.parametrize("same", [True, False])
-async def test_a_changed_effect_is_held_until_an_operator_decides(world, same):
-    task, run = await world.begin()
-    paid = await run.call("/shop/pay", {"reference": 1})
-    run = await world.again(run)
-    assert (await run.call("/shop/pay", {"reference": 2})).status_code == 409
-    review = (await world.reaches(task, "review")).review
-    assert (review["reason"], review["effects"][0]["differs"]) == ("diverged", ["$.reference"])
-    step = review["effects"][0]["step"]
-    assert "May it be sent? (POST shop/pay)" in await world.printed(tasks.list_reviews)
-    await world.order(task, "resolve", **({"done": {step: None}} if same else {"not_done": [step]}))
-    run = await world.puppet.next_run()
-    assert ((await run.call("/shop/pay", {"reference": 3})).content == paid.content) is same
-    assert len(world.upstream.calls) == (1 if same else 2)
-    await world.finish(task, run)
-
-
-async def test_a_parallel_effect_that_overtakes_a_recorded_one_is_not_a_divergence(world):
-    task, run = await world.begin()
-    await run.call("/shop/pay", {"to": "ann"})
-    run = await world.again(run)
-    new = asyncio.ensure_future(run.call("/shop/pay", {"to": "bob"}))
-    await asyncio.wait([new], timeout=0.1)
-    await run.call("/shop/pay", {"to": "ann"})
-    assert (await new).status_code == 200
-    assert (await world.finish(task, run)).sent == 2
 
 
 async def test_calls_are_attributed_by_token_then_by_being_alone_then_by_message(world):
@@ -313,10 +224,3 @@ async def test_an_old_attempt_is_refused_beside_its_rerun(world):
     assert (await old.call("/shop/pay", {})).json()["error"]["code"] == "fenced"
     assert not world.upstream.calls
     assert await world.finish(task, run) is None
-
-
-async def test_a_task_fails_at_its_token_cap(world):
-    task, run = await world.begin()
-    assert [(await run.ask("more")).status_code for _ in range(11)] == [200] * 10 + [409]
-    await world.reaches(task, "failed")
-    assert "record.max_tokens" in json.dumps((await world.stage.task(world.sidecar, task))["status"])

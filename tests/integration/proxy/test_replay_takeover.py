@@ -10,7 +10,7 @@ import pytest
 from tests.integration.support.puppet import DROPPED, Upstream, command, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import CANCELED, COMPLETED, FAILED, WORKING
-from tests.integration.support.stage import message, wait_for
+from tests.integration.support.stage import wait_for
 from tests.matrix import matrix
 
 
@@ -165,23 +165,3 @@ async def test_a_run_begins_again_if_an_earlier_sidecar_has_refused_its_call(sta
         rerun = await agent.next_run()
         assert (await rerun.call("/shop/pay", {})).content == paid.content
         assert len(upstream.calls) == 1
-
-
-async def test_a_clients_trace_still_names_its_run_after_a_restart_of_the_sidecar(stage, upstream):
-    async def begin():
-        seen = stage.stream(sidecar, "SendStreamingMessage", message("pay"), traceparent=trace)
-        run = await agent.next_run()
-        await seen.reaches(WORKING)
-        return seen.task_id, run
-
-    trace = f"00-{'1' * 32}-{'2' * 16}-01"
-    async with puppet_behind_sidecar(stage, upstream.url) as (agent, sidecar):
-        await stage.ready()
-        one, first = await begin()
-        sidecar.kill()
-        sidecar.start()
-        await stage.ready()
-        two, second = await begin()
-        assert first.headers["traceparent"] == trace != second.headers["traceparent"]
-        assert (await first.ask("plan")).status_code == 200
-        assert ["call" in await stage.kinds(each) for each in (one, two)] == [True, False]

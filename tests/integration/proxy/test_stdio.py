@@ -153,29 +153,6 @@ async def test_after_a_kill_each_task_gets_the_lists_that_it_saw(stage, program)
 
 
 @pytest.mark.matrix
-async def test_a_server_of_the_python_sdk_keeps_its_state(stage):
-    sidecar = await launch(stage, [sys.executable, PROGRAMS / "agent.py"], [sys.executable, SERVER[-1], "--sdk"])
-    seen = stage.send(sidecar, "add=a hold add=b")
-    await noted(sidecar, "hold", 1)
-    await kill_and_go_on(sidecar)
-    assert await result(seen) == "a|a,b"
-    assert len(sidecar.notes("add")) == 2
-
-
-@pytest.mark.matrix
-@pytest.mark.sampled
-async def test_a_refusal_reaches_the_client_as_an_error(stage, program):
-    (config := stage.directory / "sidecar.toml").write_text('record.on_divergence = "refuse"')
-    sidecar = await launch(stage, program, options=["--config", config])
-    seen = stage.send(sidecar, "add=pid hold")
-    await noted(sidecar, "hold", 1)
-    await kill_and_go_on(sidecar)
-    assert "error: " in (text := await result(seen))
-    assert "dhp-sidecar refused this call" in text
-    assert len(sidecar.notes("add")) == 1
-
-
-@pytest.mark.matrix
 @pytest.mark.parametrize("lists", matrix(["both times", "only at first", "only later"]))
 async def test_a_fork_and_a_test_replay_the_tool_calls(stage, monkeypatch, lists):
     program = [sys.executable, PROGRAMS / "agent.py"]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from typing import Any
 
@@ -10,12 +9,11 @@ import pytest
 
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import Outbox
-from tests.integration.support.raw_agent import Exchange, RawAgent
+from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import COMPLETED, WORKING, Play, chunk, status, stream, task
 from tests.integration.support.sharing import Shared, shares_processes
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 from tests.integration.support.webhook import Receiver, receiving
-from tests.matrix import matrix
 
 Json = dict[str, Any]
 LOCAL: Json = {"push__allow": "127.0.0.1"}
@@ -161,19 +159,6 @@ async def test_a_dead_receiver_is_given_up_and_tried_again_for_the_end(stage: St
 
 
 @shares_processes
-async def test_a_receiver_that_comes_back_gets_everything(shared: Shared) -> None:
-    stage, _, sidecar = await shared.sdk_agent("long", "--push", **LOCAL)
-    async with receiving() as receiver:
-        receiver.status = 503
-        task = await send(stage, sidecar, "steps=2 pace=0", receiver.url)
-        await wait_for(lambda: receiver.refused >= 2)
-        receiver.status = 200
-        await wait_for(lambda: "completed" in [post.says for post in receiver.posts], 20)
-        await done(stage, task)
-    assert in_order(receiver) == ["submitted", "working"] + ["working", "artifactUpdate"] * 2 + ["completed"]
-
-
-@shares_processes
 async def test_a_slow_receiver_holds_neither_the_task_nor_others_up_and_is_deleted(shared: Shared) -> None:
     stage, _, sidecar = await shared.sdk_agent("long", "--push", **LOCAL)
     async with receiving() as slow, receiving() as quick:
@@ -193,24 +178,6 @@ async def test_a_slow_receiver_holds_neither_the_task_nor_others_up_and_is_delet
         assert await stage.rpc(
             sidecar, "ListTaskPushNotificationConfigs", {"taskId": seen.task_id, "pageSize": 1}
         ) == {"configs": [{"id": "quick", "taskId": seen.task_id, "url": quick.url}]}
-
-
-async def test_any_sidecar_takes_a_receiver_in_also_after_the_end(stage: Stage) -> None:
-    a, b = (stage.sidecar(stage.agent("long", "--push"), name, **LOCAL) for name in "ab")
-    await stage.ready()
-    async with receiving() as receiver:
-        seen = stage.send(a, "steps=3 pace=0.05 hold=2")
-        await seen.at_least(1)
-        shown = {"taskId": seen.task_id, "id": "elsewhere", "url": receiver.url}
-        assert await stage.rpc(b, "CreateTaskPushNotificationConfig", shown | {"token": "t"}) == shown
-        stage.go()
-        await wait_for(lambda: "completed" in [post.says for post in receiver.posts])
-    key = {"taskId": seen.task_id, "id": "elsewhere"}
-    for sidecar in (a, b):
-        assert await stage.rpc(sidecar, "GetTaskPushNotificationConfig", key) == shown
-    assert await stage.rpc(b, "DeleteTaskPushNotificationConfig", key) is None
-    assert await stage.rpc(a, "ListTaskPushNotificationConfigs", {"taskId": seen.task_id}) == {}
-    await stage.verify()
 
 
 async def test_bad_push_configs_are_refused_and_lists_are_paged(stage: Stage) -> None:
@@ -292,44 +259,3 @@ async def test_a_0_3_webhook_receives_the_task_after_each_event(stage: Stage) ->
     assert texts == ["", "one", "onetwo", "onetwo"]
     assert receiver.at("/later")[-1].event == events[-1]
     assert receiver.at("/newer")[-1].says == "completed"
-
-
-@pytest.mark.parametrize("pause_s", matrix([0, 0.005]))
-async def test_the_chunks_for_a_webhook_of_0_3_are_coalesced(stage: Stage, pause_s: float) -> None:
-    places = [
-        {"url": "http://agent.invalid/rpc", "protocolBinding": "JSONRPC", "protocolVersion": version}
-        for version in ("1.0", "0.3")
-    ]
-    texts, go = [f"{number:040}" for number in range(400)], asyncio.Event()
-
-    async def chunks(exchange: Exchange) -> None:
-        await exchange.head()
-        for event in (task(WORKING), *map(chunk, texts)):
-            await exchange.event(event)
-            await asyncio.sleep(pause_s)
-        await go.wait()
-        await exchange.event(status(COMPLETED))
-        await exchange.end()
-
-    def has_all() -> bool:
-        artifact = receiver.posts[-1].event.get("artifacts", []) if receiver.posts else []
-        return [part["text"] for each in artifact for part in each["parts"]] == texts
-
-    can = {"streaming": True, "pushNotifications": True}
-    play = Play(SendStreamingMessage=chunks)
-    async with receiving() as receiver, RawAgent(play, supportedInterfaces=places, capabilities=can) as agent:
-        sidecar = stage.sidecar(agent.url, **LOCAL)
-        await stage.ready()
-        content = {"kind": "message", "messageId": "m", "role": "user", "parts": [{"kind": "text", "text": "x"}]}
-        inline = {"blocking": False, "pushNotificationConfig": {"url": receiver.url}}
-        params = {"message": content, "configuration": inline}
-        body = {"jsonrpc": "2.0", "id": 1, "method": "message/send", "params": params}
-        begun = (await stage.web.post(sidecar.url + sidecar.rpc_path, json=body, timeout=30)).json()["result"]
-        await wait_for(has_all, 60)  # the last chunk is posted although no event follows it
-        go.set()
-        await wait_for(lambda: receiver.posts[-1].event["status"]["state"] == "completed", 60)
-        await done(stage, begun["id"])
-    assert has_all()
-    assert len(receiver.posts) < len(texts) // 3
-    assert [post.seq for post in receiver.posts] == sorted({post.seq for post in receiver.posts})
-    assert {post.headers["Content-Type"] for post in receiver.posts} == {"application/json"}

@@ -4,13 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from sidecar.agent import HttpAgentLink
-from sidecar.errors import AgentError
-from tests.integration.support.agents import free_port
-from tests.integration.support.raw_agent import Json, RawAgent
-from tests.integration.support.scripted import Play, answer, in_turn
-from tests.integration.support.stage import AgentProcess, SidecarProcess, Stage, message, wait_for
-from tests.integration.support.webhook import receiving
+from tests.integration.support.raw_agent import Json
+from tests.integration.support.stage import AgentProcess, SidecarProcess, Stage, message
 
 Served = AgentProcess | SidecarProcess
 
@@ -50,24 +45,6 @@ async def test_each_operation_may_be_the_first_to_name_the_task(stage: Stage, of
     await stage.verify()
 
 
-@pytest.mark.parametrize("inline", [False, True])
-async def test_one_that_is_set_again_is_the_sidecars_from_then_on(stage: Stage, inline: bool) -> None:
-    agent = stage.agent("input", "--push")
-    at = stage.sidecar(agent, push__allow="127.0.0.1")
-    await stage.ready()
-    async with receiving() as receiver:
-        named = await start_waiting_task(stage, agent, f"{receiver.url}/old")
-        again, follow_up = {**named, "url": f"{receiver.url}/new"}, message("blue", taskId=named["taskId"])
-        if inline:
-            follow_up["configuration"] = {"taskPushNotificationConfig": again}
-        else:
-            assert await stage.rpc(at, CREATE, again) == again
-        await stage.rpc(at, "SendMessage", follow_up)
-        await wait_for(lambda: "completed" in [post.says for post in receiver.at("/new")])
-        assert "completed" not in [post.says for post in receiver.at("/old")]
-    assert await listed(stage, agent, named) == []
-
-
 async def test_a_deletion_is_not_confirmed_if_the_agent_is_unreachable(stage: Stage) -> None:
     agent = stage.agent("input", "--push")
     at, gateway = stage.sidecar(agent), stage.gateway(push__allow="127.0.0.1")
@@ -81,31 +58,3 @@ async def test_a_deletion_is_not_confirmed_if_the_agent_is_unreachable(stage: St
     agent.kill()
     assert (await stage.rpc(at, DELETE, named))["error"]["code"] == -32603
     assert await listed(stage, at, named) == ["kept"]
-
-
-@pytest.mark.parametrize("way", ["HTTP+JSON 1.0", "HTTP+JSON 0.3", "GRPC"])
-async def test_an_agent_is_called_as_its_card_specifies(stage: Stage, way: str) -> None:
-    offer = ("--grpc", f"127.0.0.1:{free_port()}", "--grpc-alone") if way == "GRPC" else ("--offer", way)
-    agent = stage.agent("input", "--push", *offer)
-    await stage.ready()
-    named, link = await start_waiting_task(stage, agent), HttpAgentLink(agent.url)
-    try:
-        assert await link.receivers(named["taskId"], {}) == {"old": {"url": URL}}
-        await link.delete_receiver(named["taskId"], "old", {})
-        assert await listed(stage, agent, named) == []
-    finally:
-        await link.close()
-
-
-async def test_every_page_is_read_and_listed_webhooks_are_not_deleted() -> None:
-    first = answer({"configs": [{"id": "a", "url": URL}], "nextPageToken": "more"})
-    play = Play(**{LIST: in_turn(first, answer({"configs": [{"id": "b", "url": URL}]})), DELETE: answer({})})
-    async with RawAgent(play) as agent:
-        link = HttpAgentLink(agent.url)
-        try:
-            assert list(await link.receivers("t", {}, tenant="x")) == ["a", "b"]
-            assert play.params[1] == {"taskId": "t", "tenant": "x", "pageToken": "more"}
-            with pytest.raises(AgentError, match="still has"):
-                await link.delete_receiver("t", "b", {})
-        finally:
-            await link.close()

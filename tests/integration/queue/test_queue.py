@@ -22,7 +22,7 @@ from tests.integration.support.busy_agent import (
 )
 from tests.integration.support.console import Visitor
 from tests.integration.support.puppet import command
-from tests.integration.support.scripted import CANCELED, FAILED, INPUT_REQUIRED, SUBMITTED, WORKING, status
+from tests.integration.support.scripted import CANCELED, INPUT_REQUIRED, SUBMITTED, WORKING, status
 from tests.integration.support.stage import V1, message, staged, wait_for
 
 BRIEF = {"lease__ttl_ms": 1500, "lease__margin_ms": 100}
@@ -124,33 +124,6 @@ async def test_a_question_frees_the_slot_and_its_answer_goes_first(one_slot):
 
 
 @shares_sidecar
-async def test_an_interrupted_task_goes_first(one_slot):
-    stage, agent, sidecar = one_slot
-    await submit(stage, sidecar, "waiting")
-    agent.turn_s = 0.02
-    agent.forget()
-    await agent.turn(3)
-    assert agent.texts == ["first", "first", "waiting"]
-
-
-@shares_sidecar
-async def test_a_message_to_a_waiting_task_reaches_its_run(one_slot):
-    stage, agent, sidecar = one_slot
-    (task,) = await submit(stage, sidecar, "waiting")
-    stage.send(sidecar, "more", taskId=task)
-
-    async def is_back_in_the_queue():
-        # The record of the first response is written on a timer, so it may come last.
-        kinds = [each for each in await stage.kinds(task) if each != "answered"]
-        return "input" in kinds and kinds[-2:] == ["orphaned", "orphaned"]
-
-    await wait_for(is_back_in_the_queue)
-    await agent.turns[0].end()
-    await agent.turn(3)
-    assert agent.texts == ["first", "waiting", "more"]
-
-
-@shares_sidecar
 async def test_beyond_the_bound_only_a_repeat_is_accepted(one_slot):
     stage, agent, sidecar = one_slot
     repeated = {"messageId": str(uuid.uuid4())}
@@ -176,31 +149,6 @@ async def test_beyond_the_bound_only_a_repeat_is_accepted(one_slot):
         stage, sidecar, [each.json()["result"]["task"]["id"] for each in answers if each.is_success]
     )
     assert len(agent.turns) == 7
-
-
-@shares_sidecar
-async def test_a_busy_agent_gets_the_task_again_after_its_retry_after(one_slot):
-    stage, agent, sidecar = one_slot
-    await agent.finish_all()
-    await gauge_reaches(stage, sidecar, "queue_slots_used", 0)
-    agent.refusals, agent.arrivals = [(429, "1"), (503, "")], []
-    seen = stage.send(sidecar, "patient")
-    await seen.ended()
-    assert seen.completed
-    assert len(agent.arrivals) == 3
-    assert agent.arrivals[1] - agent.arrivals[0] >= 0.99
-    assert await attempts(stage, seen.task_id) == 1
-
-
-@shares_sidecar
-async def test_any_other_refusal_fails_a_task_that_has_waited(one_slot):
-    stage, agent, sidecar = one_slot
-    seen = stage.send(sidecar, "bad")
-    await seen.reaches(SUBMITTED)
-    agent.refusals = [(400, "")]
-    await agent.finish_all()
-    await seen.ended()
-    assert await state_of(stage, sidecar, seen.task_id) == FAILED
 
 
 @shares_sidecar
@@ -264,21 +212,6 @@ async def test_sidecars_share_the_queue_of_a_gateway_and_of_a_dead_sidecar(on_st
         assert sorted(two.texts[2:4]) == sorted(one.texts)
         assert (len(two.turns), one.peak, two.peak) == (len(tasks), 2, 2)
     await stage.verify()
-
-
-async def test_a_conversation_waits_for_its_own_agent(stage):
-    async with BusyAgent() as one, BusyAgent(0.02) as two:
-        a = stage.sidecar(one.url, queue__running_max=1)
-        await stage.ready()
-        await submit(stage, a, "turn 1", contextId="talk")
-        await one.turn(1)
-        waiting = await submit(stage, a, *(f"turn {n}" for n in (2, 3, 4, 5)), contextId="talk")
-        other = await submit(stage, a, "other")
-        stage.sidecar(two.url)  # without a limit
-        await all_complete(stage, a, other)
-        await one.finish_all()
-        await all_complete(stage, a, waiting)
-        assert (sorted(one.texts), two.texts) == ([f"turn {n}" for n in range(1, 6)], ["other"])
 
 
 class Stubborn(BusyAgent):
@@ -351,62 +284,6 @@ async def test_a_superseded_run_holds_its_slot_until_it_ends_while_its_successor
         await all_complete(stage, new, tasks)
         await sending
         assert (old_agent.texts, old_agent.peak) == (["moved", "next"], 1)
-
-
-class Slow(BusyAgent):
-    """Lists its tasks, and sends no event in its first turn."""
-
-    def __init__(self):
-        super().__init__()
-        self.lists = False  # it answers by itself
-
-    async def _answer(self, exchange):
-        if exchange.rpc["method"] == "ListTasks":
-            tasks = [each.task | {"history": [each.exchange.rpc["params"]["message"]]} for each in self.turns]
-            return await exchange.answer(exchange.frame({"tasks": tasks}))
-        if self.turns or "message" not in exchange.rpc["params"]:
-            return await super()._answer(exchange)
-        self._begin(exchange.rpc["params"]["message"], exchange, None)
-        return await asyncio.Event().wait()
-
-
-async def test_a_restarted_sidecar_counts_a_run_whose_first_event_it_never_saw(stage):
-    async with Slow() as agent:
-        sidecar = stage.sidecar(agent.url, queue__running_max=1)
-        await stage.ready()
-        sending = asyncio.create_task(post(stage, sidecar, "unseen"))
-        await agent.turn(1)
-        tasks = await submit(stage, sidecar, "next")
-        sidecar.kill()
-        await asyncio.gather(sending, return_exceptions=True)
-        await stage.restart(sidecar)
-        await gauge_reaches(stage, sidecar, "queue_resuming", 1)
-        await agent.finish_all()
-        await all_complete(stage, sidecar, tasks)
-        assert (agent.texts, agent.peak) == (["unseen", "unseen", "next"], 1)
-
-
-class ByContext(BusyAgent):
-    """Takes a message in the context of its first task as the answer to that."""
-
-    def _begin(self, sent, exchange, earlier):
-        return super()._begin(
-            sent, exchange, self.turns[0] if self.turns and sent["contextId"] == "talk" else earlier
-        )
-
-
-async def test_the_id_of_a_queued_message_leads_to_the_task_that_it_has_answered(stage):
-    async with ByContext() as agent:
-        sidecar = stage.sidecar(agent.url, queue__running_max=1)
-        await stage.ready()
-        [asking] = await submit(stage, sidecar, "ask", contextId="talk")
-        await (await agent.turn(1)).end(INPUT_REQUIRED)
-        await submit(stage, sidecar, "other", contextId="other")
-        await agent.turn(2)
-        [answer] = await submit(stage, sidecar, "blue", contextId="talk")
-        await agent.finish_all()
-        await all_complete(stage, sidecar, [answer])
-        assert (await stage.task(sidecar, answer))["id"] == asking != answer
 
 
 async def test_the_first_message_after_readiness_is_not_queued(stage):

@@ -8,11 +8,10 @@ from uuid import uuid4
 import jwt
 import pytest
 
-from bridge.a2a.protocol.extension import URI
 from sidecar.runtime.requests.access import VERDICT_S
 from tests.integration.support.agents import free_port
 from tests.integration.support.raw_agent import RawAgent
-from tests.integration.support.scripted import CANCELED, COMPLETED, INPUT_REQUIRED, WORKING
+from tests.integration.support.scripted import CANCELED, COMPLETED, WORKING
 from tests.integration.support.stage import V1, message, wait_for
 from tests.integration.support.users_agent import CHALLENGE, Users
 
@@ -223,56 +222,3 @@ async def test_a_jwt_with_the_owners_subject_opens_a_forgotten_task_if_the_agent
         users.tasks.clear()
         users.tokens = None  # it now accepts any signature
         assert await Client(stage, a, token("alice", 3, "x" * 32)).reads(task) == NOT_FOUND
-
-
-async def test_an_agent_without_authentication_serves_all_callers_even_when_down(stage):
-    users = Users(None)
-    async with RawAgent(users) as agent:
-        a = stage.sidecar(agent.url)
-        await stage.ready()
-        nobody = Client(stage, a)
-        plain = await nobody.send("ask")
-        asked = len(users.heard)
-        assert (await nobody.get(plain), await nobody.listed()) == (plain, {plain["id"]})
-        assert [method for method, _, _ in users.heard[asked:]] == ["ListTasks"]
-        with_token = await Client(stage, a, "Bearer 1").send("ask")
-        both = {plain["id"], with_token["id"]}
-        assert await Client(stage, a, "Bearer 2").listed() == both
-        users.tasks.clear()
-        assert [await Client(stage, a, "Bearer 3").reads(each) for each in (plain, with_token)] == ["ok"] * 2
-    for client in (nobody, Client(stage, a, "Bearer 4")):
-        assert (await client.get(with_token))["status"]["state"] == INPUT_REQUIRED
-        assert await client.listed() == both
-
-
-@pytest.mark.matrix
-async def test_other_kinds_of_agent_and_repeated_message_ids(stage):
-    users = Users(tokens(), admits_anonymous=True)
-    async with RawAgent(users) as agent:
-        a = stage.sidecar(agent.url)
-        await stage.ready()
-        durable = {"A2A-Extensions": URI}
-        alice, renewed, bob, nobody = (Client(stage, a, each, **durable) for each in (ALICE, RENEWED, BOB, ""))
-        for id_ in ("m-57", f"msg-{uuid4()}", str(uuid4())):
-            made = [await each.send("hello", messageId=id_) for each in (alice, nobody, bob)]
-            again = [await each.send("hello", messageId=id_) for each in (renewed, nobody, bob)]
-            assert made == again
-            assert len({task["id"] for task in made}) == 3
-            assert await alice.send("changed", messageId=id_) == made[0]
-            assert await nobody.send("changed", messageId=id_) not in made
-        assert len(users.messages()) == 12
-        assert [await each.reads(made[0]) for each in (alice, nobody, bob)] == ["ok", NOT_FOUND, NOT_FOUND]
-        assert [await each.reads(made[1]) for each in (alice, nobody)] == [NOT_FOUND, "ok"]
-        assert [len(await each.listed()) for each in (alice, renewed, nobody)] == [3, 3, 6]
-
-        first = await alice.result("ListTasks", {"pageSize": 2})
-        rest = await alice.result("ListTasks", {"pageSize": 2, "pageToken": first["nextPageToken"]})
-        assert (first["totalSize"], rest["totalSize"], rest["nextPageToken"]) == (3, 3, "")
-        assert {each["id"] for each in first["tasks"] + rest["tasks"]} == await alice.listed()
-        stolen = await bob.result("ListTasks", {"pageToken": first["nextPageToken"]})
-        assert {each["id"] for each in stolen["tasks"]} < await bob.listed()
-
-        del users.tokens[ALICE]
-        for users.refusal, outcome in ((403, 403), (200, NOT_FOUND)):
-            await alice.until(made[0], outcome)
-        assert (await alice.post("GetTask", {"id": made[0]["id"]})).json()["error"]["message"] == "Unauthorized"

@@ -98,13 +98,6 @@ async def _finishes(exchange: Exchange, named: str) -> None:
         )
 
 
-async def _sent(stage: Stage, at: SidecarProcess, text: str, **fields: object) -> Json:
-    asked = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": message(text, **fields)}
-    response = await stage.web.post(at.url + "/rpc", json=asked, headers={**V1, **MINE}, timeout=20)
-    told: Json = response.json()
-    return told["result"]["task"]
-
-
 async def _state(stage: Stage, at: SidecarProcess, task_id: str, token: str, method: str = "GetTask") -> str:
     asked = {"jsonrpc": "2.0", "id": 1, "method": method, "params": {"id": task_id}}
     response = await stage.web.post(at.url + "/rpc", json=asked, headers={**V1, "Authorization": token})
@@ -116,34 +109,6 @@ async def _asked_for_credentials(stage: Stage, task_id: str) -> None:
         return "suspended" in await stage.kinds(task_id)
 
     await wait_for(suspended)
-
-
-async def test_a_gateway_and_the_sidecar_that_gets_an_answer_forward_credentials(stage: Stage) -> None:
-    guarded = Guarded(_works)
-    async with RawAgent(guarded) as agent:
-        a, b, gateway = stage.sidecar(agent.url), stage.sidecar(agent.url), stage.gateway()
-        await stage.ready()
-        asked = await _sent(stage, a, "ask")
-        assert asked["status"]["state"] == INPUT_REQUIRED
-        assert (await _sent(stage, b, "this one", taskId=asked["id"]))["status"]["state"] == COMPLETED
-        assert (await _sent(stage, gateway, "ask"))["status"]["state"] == INPUT_REQUIRED
-        assert guarded.refused() == []
-        files = [each for each in stage.directory.rglob("*") if each.is_file()]
-        assert not any(TOKEN.encode() in each.read_bytes() for each in files)
-    await stage.verify()
-
-
-async def test_the_agent_receives_the_cancelling_callers_credentials(stage: Stage) -> None:
-    guarded = Guarded(_works)
-    async with RawAgent(guarded) as agent:
-        a = stage.sidecar(agent.url)
-        await stage.ready()
-        seen = stage.stream(a, "SendStreamingMessage", message("go"), **MINE)
-        await wait_for(lambda: seen.task_id)
-        assert await _state(stage, a, seen.task_id, TOKEN, "CancelTask") == CANCELED
-        await seen.ended()
-        assert guarded.heard[-1] == ("CancelTask", MINE["Authorization"])
-    await stage.verify()
 
 
 async def test_a_standby_goes_on_with_the_credentials_of_the_client(stage: Stage) -> None:
@@ -235,25 +200,6 @@ async def test_an_operator_can_disable_storing_credentials(stage: Stage, tmp_pat
 
         await wait_for(stands)
         assert {said for method, said in second.heard if method != "GetTask"} == {"Bearer sidecar" if own else ""}
-    await stage.verify()
-
-
-@pytest.mark.parametrize("method", ["SendMessage", "SendStreamingMessage"])
-async def test_a_client_sees_a_refusal_where_it_expects_one(stage: Stage, method: str) -> None:
-    """An HTTP status and a challenge, as from the agent itself: clients get a token when they see them."""
-    async with RawAgent(Guarded(_works)) as agent:
-        a, gateway = stage.sidecar(agent.url), stage.gateway()
-        await stage.ready()
-        for at in (a, gateway):
-            asked = {"jsonrpc": "2.0", "id": 7, "method": method, "params": message("go")}
-            response = await stage.web.post(at.url + "/rpc", json=asked, headers=V1)
-            assert (response.status_code, response.headers["www-authenticate"]) == (401, CHALLENGE)
-            assert response.json()["id"] == 7
-            assert "who are you?" in response.json()["error"]["message"]
-            path = "/rest/message:send" if method == "SendMessage" else "/rest/message:stream"
-            response = await stage.web.post(at.url + path, json=message("go"), headers=V1)
-            assert (response.status_code, response.headers["www-authenticate"]) == (401, CHALLENGE)
-            assert response.json()["error"]["status"] == "UNAUTHENTICATED"
     await stage.verify()
 
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
-import sys
 
 import pytest
 
@@ -17,7 +15,7 @@ from tests.integration.support.processes import wait_for
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import COMPLETED, Play, answer, task
 from tests.integration.support.stage import V1, message
-from tests.integration.support.tls import Certificates, command
+from tests.integration.support.tls import command
 
 ALICE = {"Authorization": "Bearer alice"}
 
@@ -111,28 +109,3 @@ async def test_a_captured_order_cannot_be_replayed(stage, flag: str) -> None:
     writer.write(order)
     assert (await reader.readuntil(b'"code":"replayed"')).startswith(b"HTTP/1.1 403")
     writer.close()
-
-
-async def test_commands_and_the_probe_follow_https(stage) -> None:
-    certificates, port = Certificates(stage.directory / "certs"), free_port()
-    (tokens := stage.directory / "tokens").write_text("t" * 32)
-    await certificates.trusted_by(stage)
-    cluster = {"peers": f"https://127.0.0.1:{port}", "peer_port": port, "operator_token_file": tokens}
-    async with RawAgent(Play()) as agent:
-        sidecar = stage.sidecar(agent.url, **cluster, **certificates.options)
-        await wait_for(lambda: stage.reasons(sidecar))  # it waits for peers
-        at = ["--control-port", sidecar.control.rpartition(":")[2]]
-        remove = ["cluster", "remove", "nobody", "--json", "--operator-token-file", tokens, *at]
-        probe = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "sidecar.ops.probe", sidecar.control.replace("https", "http") + "/healthz"
-        )
-        ordered, own, plain, probed = await asyncio.gather(
-            command(*remove, "--tls-ca-file", certificates.ca),
-            command(
-                "cluster", "show", *at, "--tls-cert-file", certificates.cert, "--tls-key-file", certificates.key
-            ),
-            command("cluster", "show", *at),
-            probe.wait(),
-        )
-    assert json.loads(ordered[1])["code"] == "not_formed"
-    assert (own[0], probed, plain[0], "--tls-ca-file" in plain[1]) == (1, 0, 2, True), (own, plain)

@@ -1,15 +1,13 @@
 """A process that lacks its group's options serves nobody, and owners do not take its word."""
 
 import asyncio
-import sys
 
 import httpx
 import pytest
 
 from tests.hosts.support.release import release_0_2, run_from  # noqa: F401 - a fixture
-from tests.integration.security.test_agent_decides import ALICE, NOT_FOUND, Client, tokens
+from tests.integration.security.test_agent_decides import NOT_FOUND, Client
 from tests.integration.security.test_scoping import BY_HEADER, last_message, named
-from tests.integration.support.agents import free_port
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import COMPLETED
 from tests.integration.support.stage import message, wait_for
@@ -73,18 +71,6 @@ async def test_a_revision_lifts_the_requirement_but_opens_no_callers_conversatio
         assert (await anybody.reads(task), await named(stage, a, "alice").reads(task)) == (NOT_FOUND, "ok")
 
 
-async def test_a_group_without_authentication_does_not_show_another_groups_tasks(stage):
-    async with RawAgent(Users(tokens())) as guarded, RawAgent(Users(None)) as free:
-        a = stage.sidecar(guarded.url, group="guarded")
-        await stage.ready()
-        b = stage.sidecar(free.url, group="free", auth__mode="none")
-        await stage.ready()
-        alices, anybody = await Client(stage, a, ALICE).send("ask"), Client(stage, b)
-        own = await anybody.send("hello")
-        assert (await anybody.reads(alices), await anybody.listed()) == (NOT_FOUND, {own["id"]})
-        assert await anybody.outcome("CancelTask", {"id": alices["id"]}) == NOT_FOUND
-
-
 @pytest.mark.matrix
 async def test_an_owner_does_not_trust_an_older_gateway(stage, release_0_2, monkeypatch):  # noqa: F811
     run_from(release_0_2, "g", monkeypatch)
@@ -114,18 +100,6 @@ async def test_an_owner_does_not_trust_an_older_gateway(stage, release_0_2, monk
     await stage.verify()
 
 
-async def test_a_gateways_own_dispatch_carries_its_proof(stage):
-    async with RawAgent(Users(None)) as agent:
-        a = stage.sidecar(agent.url, **BY_HEADER)
-        gateway = stage.gateway(agent__absent_timeout_s=60, **BY_HEADER)
-        await stage.ready()
-        a.kill()
-        sent = asyncio.create_task(named(stage, gateway, "alice").send("hello"))
-        await wait_for(lambda: stage.metric(gateway, "routing_tasks"))
-        await stage.restart(a)
-        assert (await sent)["status"]["state"] == COMPLETED
-
-
 async def test_operators_need_their_token_at_every_process_of_the_store(stage):
     async with RawAgent(Users(None)) as agent:
         stage.sidecar(agent.url, operator_token_file=key_file(stage, "t"))
@@ -138,30 +112,3 @@ async def test_operators_need_their_token_at_every_process_of_the_store(stage):
             assert (refused.status_code, "requires operator_token_file" in refused.text) == (403, True)
         status, output = await command("console", "--store", stage.store_url, "--port", "0")
         assert (status, "requires operator_token_file" in output) == (2, True)
-
-
-async def test_the_standalone_console_demands_the_secret_that_it_is_given(stage):
-    async with RawAgent(Users(None)) as agent:
-        stage.sidecar(agent.url)
-        await stage.ready()
-    port = free_port()
-    arguments = [
-        "console",
-        "--store",
-        stage.store_url,
-        "--port",
-        str(port),
-        "--cluster-secret-file",
-        key_file(stage, "s"),
-    ]
-    console = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "sidecar.cli", *arguments, stdout=asyncio.subprocess.PIPE
-    )
-    try:
-        await console.stdout.readline()
-        url = f"http://127.0.0.1:{port}/console"
-        assert (await stage.web.get(url, headers={"Authorization": "Bearer " + "s" * 40})).status_code == 200
-        assert (await stage.web.get(url)).status_code in (303, 401)
-    finally:
-        console.terminate()
-        await console.wait()

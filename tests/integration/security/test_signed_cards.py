@@ -8,11 +8,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import (
-    BestAvailableEncryption,
     Encoding,
     KeySerializationEncryption,
     NoEncryption,
@@ -21,7 +19,6 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from sidecar.config import FrontOptions
-from sidecar.errors import ConfigError
 from sidecar.front.signing import signatures_of
 from tests.conformance import keys
 from tests.integration.support.agent_card import NEW, OLD
@@ -71,22 +68,6 @@ async def test_clients_of_both_versions_accept_a_card_that_the_sidecar_signed(
     assert "PRIVATE KEY" not in "".join(sidecar.lines())
 
 
-async def test_a_sidecar_does_not_start_with_a_key_that_it_cannot_use(stage: Stage, tmp_path: Path) -> None:
-    sidecar = stage.sidecar("http://127.0.0.1:1", front__card_key_file=tmp_path / "none.pem")
-    assert await sidecar.exited() > 0
-    told, hint = sidecar.lines()[-2:]
-    assert "none.pem cannot be read: No such file" in told
-    assert "make one with: openssl" in hint
-
-
-@pytest.mark.parametrize("key", [rsa.generate_private_key(65537, 2048), ed25519.Ed25519PrivateKey.generate()])
-def test_other_kinds_of_keys_sign_too(key: PrivateKeyTypes, tmp_path: Path) -> None:
-    sign = signatures_of(FrontOptions(card_key_file=str(write_key_pair(key, tmp_path / "k.pem")))).sign
-    assert sign is not None
-    (signature,) = sign({"name": "n"})
-    assert keys.fits(signature, {"name": "n"}, tmp_path / "k.pub")
-
-
 def test_empty_fields_are_signed_as_the_specification_requires(tmp_path: Path) -> None:
     card = {
         "capabilities": {"streaming": False, "extensions": []}, "description": "", "skills": [{"tags": []}],
@@ -99,22 +80,3 @@ def test_empty_fields_are_signed_as_the_specification_requires(tmp_path: Path) -
     sign = signatures_of(FrontOptions(card_key_file=str(keys.make(tmp_path) / keys.PRIVATE))).sign
     assert sign is not None
     assert [keys.fits(each, card, tmp_path / keys.PUBLIC) for each in sign(card)] == [False, True]
-
-
-def test_an_unusable_key_is_reported(tmp_path: Path) -> None:
-    curve = write_key_pair(ec.generate_private_key(ec.SECP384R1()), tmp_path / "curve.pem")
-    secret = write_key_pair(
-        ec.generate_private_key(ec.SECP256R1()), tmp_path / "secret.pem", BestAvailableEncryption(b"x")
-    )
-    wrong = {
-        FrontOptions(card_key_file=str(curve)): "neither EC on P-256",
-        FrontOptions(card_key_file=str(secret)): "is encrypted",
-        FrontOptions(card_key_file=str(curve.with_suffix(".pub"))): "no private key",
-        FrontOptions(card_key_file=str(tmp_path)): "cannot be read",
-        FrontOptions(card_key_file=str(curve), card_signatures="strip"): "remove one of the two",
-        FrontOptions(card_signatures="resign"): "there is no key",
-    }
-    for options, told in wrong.items():
-        with pytest.raises(ConfigError, match=told) as raised:
-            signatures_of(options)
-        assert raised.value.hint

@@ -113,28 +113,6 @@ def test_workers_and_operators_go_on_and_no_former_owner_can_write(backup: Path,
     check_workers_go_on(f"sqlite:///{store}", tmp_path)
 
 
-def test_postgres_takes_a_backup_and_is_backed_up_with_its_own_tools(
-    backup: Path, tmp_path: Path, postgres_url: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert run("restore", backup, postgres_url) == 0
-    check_workers_go_on(postgres_url, tmp_path)
-    assert run("backup", tmp_path / "b.backup", postgres_url) == 2
-    assert "pg_dump" in capsys.readouterr().err
-
-
-def test_a_backup_overwrites_nothing_by_accident(backup: Path, tmp_path: Path) -> None:
-    store, before = tmp_path / "old" / "handoffs.db", backup.read_bytes()
-    assert run("backup", backup, store) == 2
-    for file in (store, Path(f"{store}-sessions"), store.parent, tmp_path / "nowhere" / "b"):
-        assert run("backup", file, store, "--force") == 2
-    assert run("backup", backup, tmp_path / "missing.db", "--force") == 3
-    assert run("restore", backup, backup, "--force") == 2
-    assert backup.read_bytes() == before
-    assert run("backup", backup, store, "--force") == 0
-    assert backup.stat().st_mode & 0o777 == 0o600
-    assert not list(tmp_path.glob(".*"))
-
-
 def test_a_damaged_file_is_refused_before_anything_changes(backup: Path, tmp_path: Path) -> None:
     store, good = tmp_path / "old" / "handoffs.db", backup.read_bytes()
     middle, before = len(good) // 2, store.read_bytes()

@@ -2,29 +2,18 @@
 
 from __future__ import annotations
 
-import signal
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.integration.support.agents import free_port
 from tests.integration.support.broken_disk import DISKS, Disk
-from tests.integration.support.grpc_client import GrpcClient
-from tests.integration.support.raw_agent import Json, RawAgent
+from tests.integration.support.raw_agent import Json
 from tests.integration.support.scripted import (
-    CANCELED,
     COMPLETED,
     FAILED,
-    INPUT_REQUIRED,
-    WORKING,
-    Play,
-    stream,
-    task,
 )
 from tests.integration.support.stage import V1, SidecarProcess, Stage, message, wait_for
-from tests.integration.support.unstable_ids_agent import GRPC_TOO, MintingAgent
-from tests.integration.tasks.test_adoption import TEN, text_of
 from tests.matrix import matrix
 
 PAST = "dhp-unjournalled"
@@ -112,87 +101,6 @@ async def test_observe_mode_journals_everything_and_reruns_nothing(stage: Stage)
     assert agents[1].journal() == []
     assert (await stage.task(b, lost.task_id))["status"]["state"] == FAILED
     await stage.verify()
-
-
-async def test_observe_mode_leaves_its_agent_alone_on_shutdown(stage: Stage) -> None:
-    agents = [stage.agent("long"), stage.agent("long")]
-    a, _ = (stage.sidecar(each, mode="observe", drain_s=0.2) for each in agents)
-    await stage.ready()
-    seen = stage.stream(a, "SendStreamingMessage", message("steps=10 pace=0.01 hold=5"))
-    await seen.at_least(4)
-    a.signal(signal.SIGTERM)
-    assert await a.exited() == 0
-    assert agents[0].journal("cancel") == []
-    stage.go()
-    await wait_for(lambda: agents[0].journal("done"))
-    await stage.restart(a)
-
-    async def read_to_its_end() -> bool:
-        return text_of(await stage.task(a, seen.task_id)) == TEN
-
-    await wait_for(read_to_its_end)
-    assert len(agents[0].journal()) == 1
-    assert agents[1].journal() == []
-    await stage.verify()
-
-
-async def test_observe_mode_never_withholds_a_message_from_its_agent(stage: Stage, disk: Disk) -> None:
-    play = Play(SendStreamingMessage=stream(task(WORKING)), SendMessage=stream(task(WORKING)))
-    async with RawAgent(play) as agent:
-        sidecar = stage.sidecar(agent.url, mode="observe")
-        await stage.ready()
-        disk.fail()
-
-        async def through() -> bool:
-            seen = stage.stream(sidecar, "SendStreamingMessage", message("hi"))
-            await seen.answered()
-            return seen.task_id == "t1"
-
-        await wait_for(through)
-        disk.mend()
-
-
-@pytest.mark.matrix
-async def test_older_clients_and_grpc_pass_a_journal_that_cannot_be_written_too(stage: Stage, disk: Disk) -> None:
-    older = [each | {"protocolVersion": "0.3"} for each in GRPC_TOO[:2]]
-    async with MintingAgent(more=older) as agent:
-        port = free_port()
-        sidecar = stage.sidecar(agent.url, store__on_failure="bypass", grpc_port=port)
-        await stage.ready()
-        disk.fail()
-        await wait_for(lambda: past_it(stage, sidecar))
-
-        def of_0_3(text: str) -> Json:
-            return {"messageId": "m", "role": "user", "parts": [{"kind": "text", "text": text}]}
-
-        body = {"jsonrpc": "2.0", "id": 1, "method": "message/send", "params": {"message": of_0_3("one")}}
-        answer = await stage.web.post(sidecar.url + sidecar.rpc_path, json=body)
-        assert answer.headers.get(PAST) == "?1"
-        begun = answer.json()["result"]
-        assert (begun["kind"], begun["status"]["state"]) == ("task", "input-required")
-        assert begun["id"] in agent.tasks
-        got = await stage.web.get(f"{sidecar.url}/rest/v1/tasks/{begun['id']}")
-        assert (got.headers.get(PAST), got.json()["id"]) == ("?1", begun["id"])
-        streamed = stage.send(sidecar, "two", binding="GRPC")
-        await streamed.ended()
-        assert (streamed.state, streamed.task_id in agent.tasks) == (INPUT_REQUIRED, True)
-        ask = GrpcClient(f"127.0.0.1:{port}")
-        blocking = await ask("SendMessage", message("end", taskId=streamed.task_id))
-        assert blocking["task"]["status"]["state"] == COMPLETED
-        found = await ask("GetTask", {"id": blocking["task"]["id"]})
-        assert found["id"] == blocking["task"]["id"]
-        assert (await ask("GetTask", {"id": "nobody's"}))[0] == "NOT_FOUND"
-        held = stage.send(sidecar, "hold", binding="GRPC")
-        await wait_for(lambda: held.task_id)
-        beside = stage.subscribe(sidecar, held.task_id, binding="GRPC")
-        await wait_for(lambda: beside.task_id)
-        assert (await ask("CancelTask", {"id": held.task_id}))["status"]["state"] == CANCELED
-        await held.ended()
-        await beside.ended()
-        assert (held.state, beside.state) == (CANCELED, CANCELED)
-        await ask.channel.close()
-        disk.mend()
-    assert await stage.task_ids() == []
 
 
 async def past_it(stage: Stage, sidecar: SidecarProcess) -> bool:

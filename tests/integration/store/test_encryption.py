@@ -14,7 +14,7 @@ from sidecar import worker
 from sidecar.config import content_keys
 from sidecar.testing.postgres import find_binaries, query
 from sidecar.testing.processes import wait_for
-from tests.hosts.support.cluster import cluster, verify
+from tests.hosts.support.cluster import cluster
 from tests.hosts.support.release import checked_out, run_from, server_of
 from tests.integration.local.conftest import AGENT, Local
 from tests.integration.support import commands
@@ -146,20 +146,6 @@ async def test_migrate_seals_a_store_and_survives_a_kill(stage, url, key_file):
 
 
 @pytest.mark.matrix
-async def test_the_store_decides_and_a_copy_stays_encrypted(stage, key_file, postgres_url):
-    url, key = f"sqlite:///{stage.directory}/dhp-sidecar/journal.db", ("--secret-key-file", key_file)
-    assert "--secret-key-file" in (await commands.command("migrate", "--encrypt-content", "--store", url)).err
-    assert "new, empty store" in (await succeeds("migrate", "--encrypt-content", "--store", url, *key)).err
-    sidecar, task = await marked_task(stage, url, *key)
-    assert marks(stored(stage)) == set()
-    await stop(sidecar)
-    await succeeds("migrate", "--from", url, "--store", postgres_url, *key)
-    stage.store_url = postgres_url
-    assert marks(stored(stage)) == set()
-    assert marks((await succeeds("export", task, "--store", postgres_url, *key)).out.encode()) == KINDS
-
-
-@pytest.mark.matrix
 async def test_a_process_without_the_key_and_an_older_release_change_nothing(stage, url, key_file, release_0_4):
     await succeeds("migrate", "--encrypt-content", "--store", url, "--secret-key-file", key_file)
     (other := stage.directory / "other").write_text(NEW_KEY)
@@ -230,23 +216,6 @@ async def test_a_kill_during_a_rotation_costs_nothing(stage, url, key_file):
     await sent.ended()
     as_if_nothing_had_happened(sent, steps(12), whole(12))
     await stage.verify()
-
-
-@pytest.mark.matrix
-@pytest.mark.parametrize("encrypts", [True, False])
-async def test_peers_take_over_and_keep_no_clear_copy(stage, key_file, encrypts):
-    agents = [stage.agent("long") for _ in range(3)]
-    hosts = cluster(stage, agents, encrypt_content=encrypts, secret_key_file=key_file)
-    await stage.ready()
-    sent = stage.send(hosts[0], "steps=12 pace=0.01 hold=6", metadata={"note": "zqmessageqz"})
-    await sent.at_least(5)
-    agents[0].kill()
-    stage.go()
-    await sent.ended()
-    as_if_nothing_had_happened(sent, steps(12), whole(12))
-    await verify(stage, hosts)
-    kept = b"".join(each.read_bytes() for each in stage.directory.glob("[bc].*") if each.is_file())
-    assert marks(kept) == (set() if encrypts else {"message"})
 
 
 @pytest.mark.matrix

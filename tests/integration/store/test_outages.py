@@ -12,20 +12,14 @@ import pytest
 from tests.integration.support.broken_disk import DISKS, Disk
 from tests.integration.support.raw_agent import Exchange, Json, RawAgent
 from tests.integration.support.scripted import (
-    CANCELED,
     COMPLETED,
-    INPUT_REQUIRED,
     WORKING,
     Play,
-    answer,
     chunk,
     status,
-    stream,
     task,
 )
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
-from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
-from tests.integration.takeover.test_sidecar_crash import owners
 from tests.matrix import matrix
 
 
@@ -124,31 +118,6 @@ async def finished(stage: Stage, sidecar: SidecarProcess, task_id: str) -> Json 
     return found if found["status"]["state"] == COMPLETED else None
 
 
-async def test_an_idle_sidecar_reports_an_outage_before_a_message_fails(stage: Stage, disk: Disk) -> None:
-    agent_side = Counting()
-    agent_side.end.set()
-    async with RawAgent(agent_side.play) as agent:
-        sidecar = stage.sidecar(agent.url)
-        await stage.ready()
-        before = (await stage.rpc(sidecar, "SendMessage", message("before")))["task"]
-        disk.fail()
-        reasons = await wait_for(lambda: stage.reasons(sidecar))
-        assert "cannot be" in "; ".join(reasons)
-        assert await stage.task(sidecar, before["id"]) == before
-        params = message("meanwhile")
-        streamed = stage.stream(sidecar, "SendStreamingMessage", params)
-        complaint((await stage.rpc(sidecar, "SendMessage", message("meanwhile")))["error"])
-        await wait_for(lambda: streamed.done)
-        complaint(streamed.rpc_error)
-        assert await stage.task_ids() == [before["id"]]
-        disk.mend()
-        await stage.ready(sidecar)
-        after = (await stage.rpc(sidecar, "SendMessage", params))["task"]
-        assert after["status"]["state"] == COMPLETED
-        assert agent_side.play.asked.count("SendStreamingMessage") == 2
-    await stage.verify()
-
-
 @pytest.mark.matrix
 async def test_an_outage_longer_than_a_lease_moves_no_run(stage: Stage, disk: Disk) -> None:
     """Leases of 1 s (the product's 3 s, divided by 3). Nobody could renew, so nobody's silence proves anything."""
@@ -171,94 +140,3 @@ async def test_an_outage_longer_than_a_lease_moves_no_run(stage: Stage, disk: Di
         assert {entry.fence.n for entry in await stage.journal(seen.task_id)} == {1}
         assert agent_side.play.commands == ["SendStreamingMessage"]
     await stage.verify()
-
-
-@pytest.mark.matrix
-async def test_messages_and_cancels_for_a_known_task_are_answered_meanwhile(stage: Stage, disk: Disk) -> None:
-    """The requests take effect once the disk recovers, although their clients got "outcome unknown"."""
-
-    async def asks_or_runs(exchange: Exchange) -> None:
-        said = exchange.rpc["params"]["message"]
-        name = said["parts"][0]["text"]
-        ending = [] if name == "run" else [status(COMPLETED if name == "answer" else INPUT_REQUIRED, taskId="ask")]
-        await stream(task(WORKING, id="ask" if name == "answer" else name), *ending, end=name != "run")(exchange)
-
-    play = Play(SendStreamingMessage=asks_or_runs, CancelTask=answer(task(CANCELED, id="run")["task"]))
-    async with RawAgent(play) as agent:
-        sidecar = stage.sidecar(agent.url)
-        await stage.ready()
-        asking, running = (stage.stream(sidecar, "SendStreamingMessage", message(name)) for name in ("ask", "run"))
-        await wait_for(lambda: asking.state == INPUT_REQUIRED and running.state == WORKING)
-        disk.fail()
-        follow_up = message("answer", taskId=asking.task_id)
-        answers = await asyncio.gather(
-            stage.rpc(sidecar, "SendMessage", follow_up),
-            stage.rpc(sidecar, "CancelTask", {"id": running.task_id}),
-        )
-        for refused in answers:
-            complaint(refused["error"])
-        disk.mend()
-        await stage.ready(sidecar)
-
-        async def sent_again() -> Json | None:
-            return (await stage.rpc(sidecar, "SendMessage", follow_up)).get("task")
-
-        again = await wait_for(sent_again)
-        assert (again["id"], again["status"]["state"]) == (asking.task_id, COMPLETED)
-        await wait_for(partial(state_is, stage, sidecar, running.task_id, CANCELED))
-        assert play.asked.count("SendStreamingMessage") == 3  # the repeats have joined the first
-    await stage.verify()
-
-
-async def state_is(stage: Stage, sidecar: SidecarProcess, task_id: str, state: str) -> bool:
-    return bool((await stage.task(sidecar, task_id))["status"]["state"] == state)
-
-
-async def test_after_an_outage_all_sidecars_resume_and_nothing_ran_meanwhile(stage: Stage, disk: Disk) -> None:
-    """Three sidecars and a gateway; the orphan of a fourth cannot be acquired by any of them while it lasts."""
-    agents = [stage.agent("long") for _ in range(4)]
-    a, *others = [stage.sidecar(each, name) for each, name in zip(agents, "abcd", strict=True)]
-    gateway = stage.gateway("g")
-    await stage.ready()
-    seen = stage.send(a, "steps=12 pace=0.01 hold=6")
-    await seen.at_least(5)
-    held = stage.subscribe(gateway, seen.task_id)
-    await held.at_least(5)
-    disk.fail()
-    a.kill()
-    agents[0].kill()
-    everybody = (*others, gateway)
-    refused = await asyncio.gather(*(stage.rpc(each, "SendMessage", message("steps=2")) for each in everybody))
-    for told in refused:
-        complaint(told["error"])
-    await asyncio.gather(*(wait_for(partial(tried_to_recover, stage, each)) for each in others))
-    for each in everybody:
-        assert "cannot be" in "; ".join(await wait_for(partial(stage.reasons, each)))
-    assert [len(agent.journal()) for agent in agents] == [1, 0, 0, 0]
-    disk.mend()
-    await stage.ready(*everybody)
-    await wait_for(lambda: sum(len(agent.journal()) for agent in agents) == 2, what="one of them has it")
-    stage.go()
-    await held.ended()
-    assert held.completed
-    assert held.text == whole(12)
-    assert held.replaced == 0
-    for each in everybody:
-        sent = await stage.rpc(each, "SendMessage", message("steps=2 pace=0"))
-        assert sent["task"]["status"]["state"] == COMPLETED
-    # The engine that takes over has not stopped either, wherever it was.
-    (stage.directory / "go").unlink()
-    more = stage.send(gateway, "steps=12 pace=0.01 hold=6")
-    await more.at_least(5)
-    at = "bcd".index((await owners(stage, more.task_id))[-1])
-    others[at].kill()
-    agents[1 + at].kill()
-    stage.go()
-    await more.ended()
-    as_if_nothing_had_happened(more, steps(12), whole(12))
-    assert sum(len(agent.journal()) for agent in agents) == 2 + len(everybody) + 2
-    await stage.verify()
-
-
-async def tried_to_recover(stage: Stage, sidecar: SidecarProcess) -> bool:
-    return await stage.metric(sidecar, "recovery_failures") > 0

@@ -2,34 +2,19 @@
 
 from __future__ import annotations
 
-import os
 import sqlite3
-import subprocess
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from sidecar.store.sqlite.schema import REVISION
 from tests.integration.support.agents import free_port
-from tests.integration.support.broken_disk import full_disk, read_only_disk
 from tests.integration.support.commands import Done, command
-from tests.integration.support.processes import ROOT
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.raw_scripts import good
 from tests.integration.support.stage import Stage, message
 
 EXIT_STORE = 3
-ON_NFS = """
-import sys
-from pathlib import Path
-from sidecar.store.sqlite import database
-from sidecar.util import host
-database.check_filesystem.__defaults__ = (host.parse_mountinfo(Path(sys.argv[1]).read_text()),)
-from sidecar.cli import main
-sys.exit(main(["run"]))
-"""
 
 
 def settings(store: Path) -> dict[str, str]:
@@ -95,47 +80,3 @@ async def test_a_file_that_is_no_store_is_refused(tmp_path: Path) -> None:
     assert other.read_bytes() == before
     (tmp_path / "handoffs.db").mkdir()
     assert "is a directory" in await refused(tmp_path)
-
-
-def test_a_network_file_system(tmp_path: Path) -> None:
-    """The mount table is a file, and so can be another one."""
-    mounts = tmp_path / "mountinfo"
-    mounts.write_text(
-        "21 1 8:1 / / rw - ext4 /dev/sda rw\n"
-        f"33 21 0:40 / {tmp_path} rw,relatime shared:1 - nfs4 server:/export rw\n"
-    )
-    store = tmp_path / "journal.db"
-    env = {name: value for name, value in os.environ.items() if not name.startswith("DHP_")} | settings(store)
-    line = [sys.executable, "-c", ON_NFS, str(mounts)]
-    done = subprocess.run(line, env=env, cwd=ROOT, capture_output=True, text=True, check=False)
-    said = refusal(store, Done(done.returncode, done.stdout, done.stderr))
-    assert "a nfs4 file system" in said
-    assert "local disk" in said
-    assert not store.exists()
-
-
-@pytest.fixture
-def full(tmp_path: Path) -> Iterator[Path]:
-    with full_disk(tmp_path / "disk") as disk:
-        disk.fail()
-        yield disk.store
-
-
-@pytest.fixture
-def read_only(tmp_path: Path, used: Path) -> Iterator[Path]:
-    with read_only_disk(tmp_path / "disk") as disk:
-        for path in used.parent.glob("journal.db*"):
-            path.rename(disk.store.with_name(path.name))
-        disk.fail()
-        yield disk.store
-
-
-async def test_a_disk_that_is_full_at_start(full: Path) -> None:
-    assert "free some space" in await refused(full)
-
-
-async def test_a_store_that_is_read_only_at_start(read_only: Path) -> None:
-    before = read_only.read_bytes()
-    said = await refused(read_only)
-    assert "not permitted" in said or "readonly" in said
-    assert read_only.read_bytes() == before

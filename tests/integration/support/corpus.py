@@ -6,19 +6,15 @@ finds them there. ``-0`` without a fraction is left out, because JSON implementa
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 from tests.integration.support.raw_agent import Json
 from tests.integration.support.scripted import WORKING, task
-from tests.integration.support.stage import message
 
 LONG_DECIMALS = [
     "3.14159265358979323846264338327950288", "-1234567890.123456789", "1.00000000000000001",
     "123456789012345678901234567890.5", "1.234567890123456789E-30",
 ]  # fmt: skip
-#: Members that ``spelled`` writes twice, with what they are the first time. The sidecar reads most of them.
-OVERRULED = {"twice": '{"first": 1}', "state": '"TASK_STATE_FAILED"', "taskId": '"another"', "parts": "[]"}
 VALUES: Json = {
     "decimals": [f"number {each}" for each in LONG_DECIMALS], "twice": {"last": 2}, "\x00": "NUL as a name",
     "n": 1, "z": 0, "f": False, "t": True, "nothing": None, "e": "", "list": [], "object": {},
@@ -29,26 +25,6 @@ VALUES: Json = {
     "deep": [[[{"a": [{"": [None, False, 0, "", [], {}]}]}]]], "taskId": "not an id of ours",
     "event": {"task": {"id": "neither"}}, "digits": "9" * 40, "html": "</script><!--",
 }  # fmt: skip
-LONE_SURROGATE = '"\\ud800"'
-UNUSABLE = [
-    "1e400", "-1e400", "NaN", "Infinity", "-Infinity", LONE_SURROGATE, '{"\\udc00": 1}', "[1,]", "[" * 300,
-    "[" * 1000 + "]" * 1000, '{"a":' * 1000 + "1" + "}" * 1000, '"\0"',
-]  # fmt: skip
-
-
-def spelled(value: Any) -> bytes:
-    """A value as JSON, with the long decimals as numbers and with duplicate keys."""
-    text = json.dumps(value)
-    for each in LONG_DECIMALS:
-        text = text.replace(f'"number {each}"', each)
-    for name, first in OVERRULED.items():
-        text = text.replace(f'"{name}": ', f'"{name}": {first}, "{name}": ')
-    return text.encode()
-
-
-def read(text: bytes | str) -> Any:
-    """The value that was ``spelled``, if each digit of it is still there and the last of two keys has won."""
-    return json.loads(text, parse_float=lambda each: f"number {each}" if each in LONG_DECIMALS else float(each))
 
 
 def same(one: Any, other: Any) -> bool:
@@ -69,28 +45,6 @@ def differing(value: Json) -> str:
         for name in {**VALUES, **value}
         if not same(VALUES.get(name), value.get(name))
     )
-
-
-def full(text: str, **fields: Any) -> Json:
-    """A message with the values wherever a client may put them, members that nobody knows on every level."""
-    params = message(text, metadata=VALUES, futureField=VALUES, extensions=["urn:x"], **fields)
-    part = {"data": VALUES, "metadata": VALUES, "futureField": VALUES, "mediaType": "application/json"}
-    params["message"]["parts"] += [part]
-    configuration = {"futureField": VALUES}
-    future = {"futureField": VALUES, "futureZero": 0, "id": "of no entry"}
-    return params | {"metadata": VALUES, "configuration": configuration} | future
-
-
-def places(sent: Json) -> dict[str, Any]:
-    """What stands where ``full`` has put the values."""
-    said = sent["message"]
-    data = said["parts"][1]
-    return {
-        "params.metadata": sent["metadata"], "params.futureField": sent["futureField"],
-        "message.metadata": said["metadata"], "message.futureField": said["futureField"],
-        "part.data": data["data"], "part.metadata": data["metadata"], "part.futureField": data["futureField"],
-        "configuration.futureField": sent["configuration"]["futureField"],
-    }  # fmt: skip
 
 
 def agent_output(text: str) -> Json:

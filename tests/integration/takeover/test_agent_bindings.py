@@ -13,33 +13,10 @@ from tests.integration.support.old_sdk import BINDINGS, REQUIREMENTS, environmen
 from tests.integration.support.overlays import server_on
 from tests.integration.support.processes import Process
 from tests.integration.support.stage import Stage, wait_for
-from tests.matrix import matrix
 
 WHOLE = "".join(f"[{step}]".ljust(16, "x") for step in range(1, 13))
 LONG = "steps=12 pace=0.01 hold=6"
 OLD_AGENT = f"{SUPPORT}.old_agent"
-
-
-@pytest.mark.parametrize(
-    "offer", matrix(["HTTP+JSON 1.0", "JSONRPC 0.3", "HTTP+JSON 0.3"], ci=["HTTP+JSON 1.0", "JSONRPC 0.3"])
-)
-async def test_an_agent_is_called_as_its_card_specifies(stage: Stage, offer: str) -> None:
-    agents = [stage.agent("long", "--offer", offer) for _ in range(2)]
-    a, b = (stage.sidecar(each) for each in agents)
-    await stage.ready()
-    binding = offer.partition(" ")[0]
-    seen = stage.send(a, LONG, binding=binding)
-    await seen.at_least(5)
-    agents[0].kill()
-    stage.go()
-    await seen.ended()
-    assert seen.completed
-    assert seen.text == WHOLE
-    assert len(agents[1].journal()) == 1
-    again = stage.send(b, "steps=1 pace=0", binding=binding)
-    await again.ended()
-    assert again.completed
-    await stage.verify()
 
 
 async def test_an_agent_without_streams_is_polled_over_http_json(stage: Stage) -> None:

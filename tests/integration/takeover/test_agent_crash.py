@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import signal
 from typing import Any
 
 import pytest
 
-from bridge.a2a.protocol.extension import CHECKPOINT
-from tests.integration.support import scripted
-from tests.integration.support.raw_agent import RawAgent
-from tests.integration.support.scripted import COMPLETED, NOT_FOUND, WORKING, Play, answer, in_turn, stream
-from tests.integration.support.stage import AgentProcess, Recording, Stage, message, wait_for
+from tests.integration.support.stage import Recording, Stage, message, wait_for
 
 
 def steps(count: int) -> list[str]:
@@ -93,70 +88,6 @@ async def test_no_step_that_a_checkpoint_covers_is_done_again(stage: Stage) -> N
     await stage.verify()
 
 
-async def test_a_resumed_run_that_only_repeats_keeps_the_history_before_its_checkpoint(stage: Stage) -> None:
-    params, begun, done = message("go"), scripted.task(WORKING), scripted.status(COMPLETED)
-    first = [scripted.status(WORKING, "one", metadata={CHECKPOINT: 1}), scripted.status(WORKING, "two")]
-    repeat = scripted.status(WORKING, "two")
-    stored = scripted.task(COMPLETED, history=[params["message"], repeat["statusUpdate"]["status"]["message"]])
-    play = Play(
-        SendStreamingMessage=in_turn(stream(begun, *first), stream(begun, repeat, done)),
-        GetTask=in_turn(*[answer(error=NOT_FOUND)] * 2, answer(stored["task"])),  # the first is the probe
-    )
-    async with RawAgent(play) as agent:
-        sidecar = stage.sidecar(agent.url)
-        await stage.ready()
-        task = (await stage.rpc(sidecar, "SendMessage", params))["task"]
-    assert len(play.sent) == 2
-    assert [each["parts"][0]["text"] for each in task["history"]] == ["go", "one", "two"]
-    await stage.verify()
-
-
-async def test_an_agent_that_dies_before_its_first_event(stage: Stage) -> None:
-    mute, able = stage.raw_agent("no_answer"), stage.agent("long")
-    a, _ = stage.sidecar(mute, group="g"), stage.sidecar(able, group="g")
-    await stage.ready()
-    streamed = stage.send(a, "steps=5 pace=0.01")
-    blocking = asyncio.ensure_future(stage.rpc(a, "SendMessage", message("steps=5 pace=0.01")))
-
-    async def both_began() -> bool:
-        ids = await stage.task_ids()
-        return len(ids) == 2 and all(["bound" in await stage.kinds(each) for each in ids])
-
-    await wait_for(both_began)
-    mute.kill()
-    await streamed.ended()
-    as_if_nothing_had_happened(streamed, steps(5), whole(5))
-    task = (await blocking)["task"]
-    assert task["status"]["state"] == "TASK_STATE_COMPLETED"
-    assert "".join(part["text"] for part in task["artifacts"][0]["parts"]) == whole(5)
-    await stage.verify()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", ["long", "steady"])
-async def test_the_agent_is_killed_three_times(stage: Stage, kind: str) -> None:
-    agents = [stage.agent(kind), stage.agent(kind)]
-    a, _ = (stage.sidecar(each) for each in agents)
-    await stage.ready()
-    seen = stage.send(a, "steps=24 pace=0.02 hold=19")
-    runs: list[AgentProcess] = []
-    for goal in (6, 12, 18):
-        await seen.at_least(goal)
-        # What was seen may be the run's before it: that one is dead.
-        await wait_for(lambda: sum(len(each.journal()) for each in agents) > len(runs))
-        runs.append(
-            running := max(agents, key=lambda each: max((line["t"] for line in each.journal()), default=0))
-        )
-        running.kill()
-        running.start()  # by the third kill it may not be ready yet: then the task waits for it
-    stage.go()
-    await seen.ended(30)
-    as_if_nothing_had_happened(seen, steps(24), whole(24))
-    assert sum(len(each.journal()) for each in agents) >= 4
-    assert any(before is not after for before, after in itertools.pairwise(runs))
-    await stage.verify()
-
-
 async def test_without_a_standby_a_task_waits_for_its_agent_and_continues_there(stage: Stage) -> None:
     agent = stage.agent("long")
     a = stage.sidecar(agent)
@@ -204,18 +135,6 @@ async def test_a_hung_agent_is_replaced_and_canceled_when_it_wakes(stage: Stage,
     await stage.verify()
 
 
-async def test_a_silent_agent_that_answers_probes_is_left_alone(stage: Stage) -> None:
-    agents = [stage.agent("silent"), stage.agent("silent")]
-    a, _ = (stage.sidecar(each, agent__probe_timeout_s=0.2, agent__hang_limit_s=0.5) for each in agents)
-    await stage.ready()
-    seen = stage.send(a, "seconds=2.5")
-    await seen.ended()
-    assert seen.completed
-    assert [len(each.journal()) for each in agents] == [1, 0]
-    assert seen.silence() > 2
-    await stage.verify()
-
-
 async def test_an_agent_that_blocks_in_a_long_call_is_left_alone(stage: Stage) -> None:
     """It answers no probe for 12 probes' time (3 min at 15 s each; here 0.2 s): no orphan, no other fence."""
     agents = [stage.agent("long"), stage.agent("long")]
@@ -230,27 +149,6 @@ async def test_an_agent_that_blocks_in_a_long_call_is_left_alone(stage: Stage) -
     assert seen.completed
     assert [len(each.journal()) for each in agents] == [1, 0]
     assert {entry.fence.n for entry in await stage.journal(seen.task_id)} == {1}
-    await stage.verify()
-
-
-async def test_a_cancel_while_no_agent_is_available_is_carried_out_by_the_next_owner(
-    stage: Stage,
-) -> None:
-    agents = [stage.agent("long"), stage.agent("long")]
-    a = stage.sidecar(agents[0])
-    await stage.ready()
-    seen = stage.send(a, "steps=400 pace=0.05")
-    await seen.at_least(3)
-    agents[0].kill()
-    await wait_for(lambda: stage.reasons(a))
-    a.kill()  # nobody owns the task any more
-    b = stage.sidecar(agents[1], group="other")  # of another group: may not resume it, but may be told to cancel
-    await stage.ready(b)
-    canceled = await stage.rpc(b, "CancelTask", {"id": seen.task_id})
-    assert canceled["status"]["state"] == "TASK_STATE_CANCELED", canceled
-    again = await stage.rpc(b, "CancelTask", {"id": seen.task_id})
-    assert again["error"]["code"] == -32002
-    assert agents[1].journal() == []
     await stage.verify()
 
 

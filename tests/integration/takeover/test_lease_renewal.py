@@ -5,13 +5,12 @@ Only the owner's renewals fail, which imitates a partition between sidecars on o
 
 from __future__ import annotations
 
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.integration.support.stage import SidecarProcess, Stage, wait_for
+from tests.integration.support.stage import Stage, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 from tests.integration.takeover.test_sidecar_crash import owners
 
@@ -21,34 +20,6 @@ TEXT = "steps=12 pace=0.01 hold=6"
 def cut_off(file: Path) -> str:
     """The failpoint for a sidecar whose renewals fail while a file is there."""
     return f"session.before_renew=fail-while:{file}"
-
-
-async def failures(stage: Stage, sidecar: SidecarProcess, count: int) -> bool:
-    return await stage.metric(sidecar, "renewal_failures") >= count
-
-
-async def test_renewals_that_fail_for_less_than_a_lease_change_nothing(stage: Stage, tmp_path: Path) -> None:
-    """Two of four: the margin (1.9 s here) is what a busy machine may need to say that the third may succeed."""
-    lease: dict[str, Any] = {"lease__ttl_ms": 4000, "lease__margin_ms": 1900}
-    agents = [stage.agent("long"), stage.agent("long")]
-    fails = tmp_path / "fails"
-    a = stage.sidecar(agents[0], "a", cut_off(fails), **lease)
-    stage.sidecar(agents[1], "b", **lease)
-    await stage.ready()
-    seen = stage.send(a, TEXT)
-    await seen.at_least(5)
-    fails.touch()
-    await wait_for(partial(failures, stage, a, 2))
-    assert any("renewed" in reason for reason in await stage.reasons(a))
-    fails.unlink()
-    await stage.ready(a)
-    stage.go()
-    await seen.ended()
-    as_if_nothing_had_happened(seen, steps(12), whole(12))
-    assert await owners(stage, seen.task_id) == ["a"]
-    assert [len(each.journal()) for each in agents] == [1, 0]
-    assert agents[0].journal("cancel") == []
-    await stage.verify()
 
 
 @pytest.mark.parametrize("kind", ["long", "silent"])

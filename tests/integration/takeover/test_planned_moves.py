@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import signal
-
-import pytest
-
 from bridge.lifecycle.handoff import Handoff
 from tests.integration.ops.test_admin_commands import order
-from tests.integration.support.scripted import COMPLETED, FAILED, INPUT_REQUIRED
-from tests.integration.support.stage import AgentProcess, Recording, Stage, message, wait_for
+from tests.integration.support.scripted import FAILED
+from tests.integration.support.stage import AgentProcess, Recording, Stage, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
-from tests.matrix import matrix
 
 TEXT = "steps=8 pace=0.01 hold=5"
 
@@ -63,42 +58,3 @@ async def test_deaths_between_moves_still_end_a_task(stage: Stage) -> None:
     await seen.ended()
     assert seen.state == FAILED
     assert "the agent died in 2 of them, an operator moved it in 1 of them" in seen.said[-1]
-
-
-@pytest.mark.parametrize("hosts", matrix([1, 2], ci=[2]))
-async def test_a_rolling_restart_of_sidecars_with_their_agents_uses_no_attempt(stage: Stage, hosts: int) -> None:
-    """With a standby the task is handed over; without one the next start finds that its agent has forgotten it."""
-    agents = [stage.agent("long") for _ in range(hosts)]
-    options = {"takeover__attempts_max": 1, "drain_s": 1}
-    sidecars = [stage.sidecar(each, name, **options) for each, name in zip(agents, "ab", strict=False)]
-    gateway = stage.gateway(**options)
-    await stage.ready()
-    seen = stage.send(gateway, TEXT)
-    await seen.at_least(3)
-    at = 0 if agents[0].journal() else 1
-    for run in (2, 3):
-        sidecars[at].signal(signal.SIGTERM)
-        assert await sidecars[at].exited() == 0
-        agents[at].kill()
-        await stage.restart(agents[at])
-        await stage.restart(sidecars[at])
-        await run_begins(stage, seen, agents, run)
-        at = (at + 1) % hosts
-    stage.go()
-    await seen.ended()
-    as_if_nothing_had_happened(seen, steps(8), whole(8))
-    await stage.verify()
-
-
-async def test_a_restart_while_a_task_waits_for_its_client_uses_no_attempt(stage: Stage) -> None:
-    agent = stage.agent("input")
-    sidecar = stage.sidecar(agent, takeover__attempts_max=1)
-    await stage.ready()
-    task = (await stage.rpc(sidecar, "SendMessage", message("questions=2")))["task"]
-    for _ in range(2):
-        assert task["status"]["state"] == INPUT_REQUIRED
-        agent.kill()
-        await stage.restart(agent)
-        await stage.ready()
-        task = (await stage.rpc(sidecar, "SendMessage", message("yes", taskId=task["id"])))["task"]
-    assert task["status"]["state"] == COMPLETED

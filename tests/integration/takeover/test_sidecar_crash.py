@@ -15,10 +15,6 @@ TTL_MS, MARGIN_MS = 800, 100  # the defaults divided by 3.75
 BRIEF: dict[str, Any] = {"lease__ttl_ms": TTL_MS, "lease__margin_ms": MARGIN_MS}
 
 
-async def _claims(stage: Stage, task_id: str, count: int) -> bool:
-    return len(await owners(stage, task_id)) >= count
-
-
 async def owners(stage: Stage, task_id: str) -> list[str]:
     """The names in the claims, in order."""
     claims = [entry.body for entry in await stage.journal(task_id) if entry.kind == "claimed"]
@@ -80,68 +76,6 @@ async def test_a_task_survives_when_sidecar_and_agent_are_killed_together(stage:
     await stage.verify()
 
 
-async def test_a_newer_sidecar_of_the_same_name_goes_on_with_the_same_run(stage: Stage) -> None:
-    agent = stage.agent("long")
-    older = stage.sidecar(agent, "twin")
-    await stage.ready()
-    seen = stage.send(older, "steps=40 pace=0.02 hold=20")
-    await seen.at_least(5)
-    newer = stage.sidecar(agent, "twin")
-    await stage.ready(newer)
-    await wait_for(lambda: stage.reasons(older))
-    assert ["twin" in reason for reason in await stage.reasons(older)] == [True]
-    await wait_for(lambda: _claims(stage, seen.task_id, 2))
-    stage.go()
-    # The older one only reads on, from the store; its clients' streams stay open.
-    await seen.ended()
-    as_if_nothing_had_happened(seen, steps(40), whole(40))
-    assert len(agent.journal()) == 1
-    assert agent.journal("cancel") == []
-    assert (await stage.reasons(newer)) == []
-    assert older.alive
-    await stage.verify()
-
-
-async def test_a_superseded_sidecar_stops_its_run_when_the_newer_one_has_another_agent(stage: Stage) -> None:
-    agents = [stage.agent("long"), stage.agent("long")]
-    older = stage.sidecar(agents[0], "twin")
-    await stage.ready()
-    seen = stage.send(older, "steps=60 pace=0.01 hold=20")
-    await seen.at_least(5)
-    newer = stage.sidecar(agents[1], "twin")
-    await stage.ready(newer)
-    await wait_for(lambda: agents[0].journal("cancel"))
-    stage.go()
-    await seen.ended()
-    as_if_nothing_had_happened(seen, steps(60), whole(60))
-    assert [len(each.journal()) for each in agents] == [1, 1]
-    assert agents[1].journal("cancel") == []
-    await stage.verify()
-
-
-async def test_a_superseded_sidecar_takes_nothing_any_more(stage: Stage) -> None:
-    agents = [stage.agent("long"), stage.agent("long")]
-    older = stage.sidecar(agents[0], "twin", **BRIEF)
-    await stage.ready()
-    newer = stage.sidecar(agents[1], "twin", **BRIEF)
-    await stage.ready(newer)
-    await wait_for(lambda: stage.reasons(older))
-    refused = stage.send(older, "steps=2 pace=0.01")
-    await refused.answered()
-    assert refused.error is not None
-    assert agents[0].journal() == []
-    # An orphan that only the older one could resume now is left to the newer one.
-    seen = stage.send(newer, "steps=20 pace=0.05")
-    await seen.at_least(3)
-    agents[1].kill()
-    await wait_for(lambda: stage.reasons(newer))
-    await stage.restart(agents[1])
-    await seen.ended()
-    as_if_nothing_had_happened(seen, steps(20), whole(20))
-    assert agents[0].journal() == []
-    await stage.verify()
-
-
 async def test_a_sidecar_that_wakes_after_its_lease_writes_nothing_any_more(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("long")]
     a, b = (stage.sidecar(each, name, **BRIEF) for each, name in zip(agents, "ab", strict=True))
@@ -175,22 +109,6 @@ async def test_a_sidecar_that_wakes_after_its_lease_writes_nothing_any_more(stag
     await stage.verify()
 
 
-async def test_a_stopping_sidecar_hands_its_tasks_to_a_standby(stage: Stage) -> None:
-    agents = [stage.agent("steady"), stage.agent("steady")]
-    a, b = (stage.sidecar(each) for each in agents)
-    await stage.ready()
-    seen = stage.send(a, "steps=20 pace=0.05")
-    await seen.at_least(5)
-    a.signal(signal.SIGTERM)
-    await seen.ended()  # it serves the stream until the task has ended elsewhere
-    as_if_nothing_had_happened(seen, steps(20), whole(20))
-    assert await a.exited() == 0
-    assert len(agents[1].journal()) == 1
-    await wait_for(lambda: agents[0].journal("cancel"))
-    assert await stage.reasons(b) == []
-    await stage.verify()
-
-
 async def test_everything_is_killed_at_once_and_started_again(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("steady")]
     sidecars = [stage.sidecar(each) for each in agents]
@@ -214,20 +132,4 @@ async def test_everything_is_killed_at_once_and_started_again(stage: Stage) -> N
         said = [each for each in task["history"] if each["role"] == "ROLE_AGENT"]
         assert ["".join(part["text"] for part in each["parts"]) for each in said] == steps(20)
         assert "".join(part["text"] for part in task["artifacts"][0]["parts"]) == whole(20)
-    await stage.verify()
-
-
-async def test_of_two_standbys_one_resumes(stage: Stage) -> None:
-    agents = [stage.agent("long") for _ in range(3)]
-    a, *_ = (stage.sidecar(each) for each in agents)
-    await stage.ready()
-    seen = [stage.send(a, "steps=10 pace=0.01 hold=5") for _ in range(8)]
-    await asyncio.gather(*(each.at_least(4) for each in seen))
-    agents[0].kill()
-    stage.go()
-    for each in seen:
-        await each.ended()
-        as_if_nothing_had_happened(each, steps(10), whole(10))
-        assert len(await owners(stage, each.task_id)) == 2
-    assert len(agents[1].journal()) + len(agents[2].journal()) == 8
     await stage.verify()

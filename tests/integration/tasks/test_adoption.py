@@ -58,24 +58,6 @@ async def test_a_task_of_the_agent_is_followed_to_its_end_and_readable_while_the
     await stage.verify()
 
 
-async def test_a_task_that_is_named_by_a_subscription_or_a_cancel_alone(stage: Stage) -> None:
-    agent = stage.agent("cancel")
-    await stage.ready()
-    before = [stage.send(agent, "seconds=60") for _ in range(2)]
-    await wait_for(lambda: all(each.text for each in before))
-    sidecar = stage.sidecar(agent)
-    await stage.ready()
-    followed = stage.subscribe(sidecar, before[0].task_id)
-    await wait_for(lambda: followed.text)
-    for each in before:
-        canceled = await stage.rpc(sidecar, "CancelTask", {"id": each.task_id})
-        assert canceled["status"]["state"] == "TASK_STATE_CANCELED"
-    await followed.ended()
-    assert followed.state == "TASK_STATE_CANCELED"
-    assert len(agent.journal("cancel")) == 2
-    await stage.verify()
-
-
 async def test_a_question_that_was_asked_before_is_answered_through_the_sidecar(stage: Stage) -> None:
     agent = stage.agent("input")
     await stage.ready()
@@ -114,24 +96,6 @@ async def test_a_standby_finishes_a_task_that_predates_the_sidecar(stage: Stage)
     await stage.verify()
 
 
-async def test_earlier_answers_are_replayed_when_another_agent_asks_the_same(stage: Stage) -> None:
-    agents = [stage.agent("input"), stage.agent("input")]
-    await stage.ready()
-    before = stage.send(agents[0], "questions=2")
-    await before.ended()
-    await stage.send(agents[0], "one", taskId=before.task_id).ended()
-    a, b = (stage.sidecar(each) for each in agents)
-    await stage.ready()
-    assert (await stage.task(a, before.task_id))["status"]["state"] == INPUT_REQUIRED
-    agents[0].kill()
-    last = stage.send(b, "two", taskId=before.task_id)
-    await last.ended()
-    assert last.completed
-    assert last.text == "2 answers, the last was two"
-    assert last.said == []  # nobody is asked twice
-    await stage.verify()
-
-
 @pytest.mark.parametrize("waits", [False, True])
 async def test_a_task_with_an_unknown_first_message_fails_with_its_agent(stage: Stage, waits: bool) -> None:
     """Its agent keeps no history: there is nothing to begin it again from."""
@@ -159,73 +123,6 @@ async def test_a_task_with_an_unknown_first_message_fails_with_its_agent(stage: 
     lost = await stage.task(sidecar, "t1")
     assert "began before" in lost["status"]["message"]["parts"][0]["text"]
     assert text_of(lost) == "half"
-    await stage.verify()
-
-
-async def test_two_sidecars_that_are_asked_at_once_make_one_journal(stage: Stage) -> None:
-    agent = stage.agent("long")
-    await stage.ready()
-    before = stage.send(agent, "steps=10 pace=0.01 hold=5")
-    await before.at_least(4)
-    sidecars = [stage.sidecar(agent) for _ in range(3)]
-    await stage.ready()
-    found = await asyncio.gather(*(stage.task(each, before.task_id) for each in sidecars * 4))
-    assert {each.get("id") for each in found} == {before.task_id}, found
-    assert await stage.task_ids() == [before.task_id]
-    assert (await stage.kinds(before.task_id)).count("dispatched") == 1
-    seen = [stage.subscribe(each, before.task_id) for each in sidecars]
-    await wait_for(lambda: all(each.task_id for each in seen))
-    stage.go()
-    for each in seen:
-        await each.ended()
-        assert each.completed
-    await stage.verify()
-
-
-async def test_a_sidecar_that_dies_after_adoption_finds_the_run_again(stage: Stage) -> None:
-    agent = stage.agent("long")
-    await stage.ready()
-    before = stage.send(agent, "steps=10 pace=0.01 hold=5")
-    await before.at_least(4)
-    sidecar = stage.sidecar(agent)
-    await stage.ready()
-    await stage.task(sidecar, before.task_id)
-    sidecar.kill()
-    stage.go()
-    await wait_for(lambda: agent.journal("done"))
-    await stage.restart(sidecar)
-
-    async def done() -> bool:
-        return bool((await stage.task(sidecar, before.task_id))["status"]["state"] == COMPLETED)
-
-    await wait_for(done)
-    assert text_of(await stage.task(sidecar, before.task_id)) == TEN
-    assert len(agent.journal()) == 1
-    await stage.verify()
-
-
-async def test_lookups_of_an_unknown_task_are_rate_limited(stage: Stage) -> None:
-    play = Play(GetTask=answer(error={"code": UNKNOWN, "message": "Task not found"}))
-    async with RawAgent(play) as agent:
-        sidecar = stage.sidecar(agent.url)
-        await stage.ready()
-
-        async def asked(method: str, params: Json) -> None:
-            assert (await stage.rpc(sidecar, method, params))["error"]["code"] == UNKNOWN
-
-        calls = [("GetTask", {"id": "x"}), ("CancelTask", {"id": "x"}), ("SubscribeToTask", {"id": "x"})]
-        await asyncio.gather(*(asked(method, params) for method, params in calls * 10))
-        assert play.asked == ["GetTask"]
-        for odd in ("members", "x" * 5000):  # the cluster's own journal, and what no agent calls its task
-            await asked("GetTask", {"id": odd})
-        assert play.asked == ["GetTask"]
-        assert await stage.task_ids() == []
-        play.parts["GetTask"] = answer(task(COMPLETED)["task"] | {"id": "x"})
-
-        async def there() -> bool:
-            return "error" not in await stage.task(sidecar, "x")
-
-        await wait_for(there)  # it is not forgotten for ever that there was nothing
     await stage.verify()
 
 

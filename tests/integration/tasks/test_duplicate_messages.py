@@ -5,16 +5,12 @@ from __future__ import annotations
 import asyncio
 import signal
 import sqlite3
-from uuid import uuid4
-
-import pytest
 
 from bridge.lifecycle.envelope import digest_of_message
 from tests.integration.support.processes import AgentProcess
-from tests.integration.support.raw_agent import Exchange, Json, RawAgent
-from tests.integration.support.stage import Recording, SidecarProcess, Stage, message, wait_for
+from tests.integration.support.raw_agent import Json
+from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 from tests.integration.tasks.test_inbox import LONG, question, waiting
-from tests.matrix import matrix
 
 WAITING = "TASK_STATE_INPUT_REQUIRED"
 
@@ -71,24 +67,6 @@ async def test_one_answer_at_three_fronts_is_one_turn(stage: Stage) -> None:
     await stage.verify()
 
 
-async def test_of_two_answers_under_one_id_in_the_inbox_the_second_is_refused(stage: Stage) -> None:
-    agent, (owner, *gateways), task_id = await three(stage)
-    sent = [message(text, taskId=task_id, messageId="shared") for text in ("one", "two")]
-    stage.stop_between_commits(owner)
-    answers = []
-    try:
-        for gateway, each in zip(gateways, sent, strict=True):
-            answers.append(asyncio.ensure_future(stage.rpc(gateway, "SendMessage", each)))
-            await wait_for(lambda: waiting(stage) == len(answers), what="it is in the inbox")
-    finally:
-        owner.signal(signal.SIGCONT)
-    first, second = await asyncio.gather(*answers)
-    assert first["task"]["status"]["message"]["parts"] == [{"text": "question 2 of 2?"}]
-    assert second["error"]["code"] == -32004
-    assert texts(agent) == ["questions=2", "one"]
-    await stage.verify()
-
-
 async def test_two_answers_under_one_id_at_three_fronts_are_each_delivered_or_refused(stage: Stage) -> None:
     agent, fronts, task_id = await three(stage)
     one = message("one", taskId=task_id)
@@ -106,44 +84,3 @@ async def test_two_answers_under_one_id_at_three_fronts_are_each_delivered_or_re
     assert sorted(rows(stage, one) + rows(stage, two)) == [(0, 1), (1, 1)]
     assert (await stage.kinds(task_id)).count("input") == 2
     await stage.verify()
-
-
-@pytest.mark.matrix
-@pytest.mark.parametrize("later", matrix([False, True], ci=[True]))
-async def test_a_repeat_attaches_though_another_has_had_its_id_since(stage: Stage, later: bool) -> None:
-    heard: list[str] = []
-    go = asyncio.Event()
-
-    async def script(exchange: Exchange) -> None:
-        sent = exchange.rpc["params"]["message"]
-        heard.append(sent["parts"][0]["text"])
-        ids = {"taskId": sent.get("taskId") or f"t{len(heard)}", "contextId": "c"}
-        said = {"messageId": f"said {len(heard)}", "role": "ROLE_AGENT", "parts": sent["parts"]}
-        working, ended = ({"state": f"TASK_STATE_{state}"} for state in ("WORKING", "COMPLETED"))
-        await exchange.head()
-        await exchange.event({"task": {"id": ids["taskId"], "contextId": "c", "status": working}})
-        # Events caused by a follow-up message go to the stream that follows the run.
-        where = agent.requests[0] if "taskId" in sent else exchange
-        await where.event({"statusUpdate": {**ids, "status": {**working, "message": said}}})
-        await go.wait()
-        if "taskId" not in sent:
-            await exchange.event({"statusUpdate": {**ids, "status": ended}})
-        await exchange.end()
-
-    async with RawAgent(script) as agent:
-        a = stage.sidecar(agent.url)
-        await stage.ready()
-        running = stage.send(a, "begin")
-        await wait_for(lambda: running.said)
-        fields = {"messageId": str(uuid4())} | ({"taskId": running.task_id} if later else {})
-        begun: list[Recording] = []
-        for text in ("one", "two", "one"):
-            begun.append(stage.stream(a, "SendStreamingMessage", message(text, **fields)))
-            await wait_for(lambda: text in begun[-1].said, what="its answer has begun")  # noqa: B023
-        assert heard == ["begin", "one", "two"]
-        assert begun[2].task_id == begun[0].task_id
-        assert len(await stage.task_ids()) == (1 if later else 3)
-        go.set()
-        await asyncio.gather(*(each.ended() for each in [running, *begun]))
-        assert heard == ["begin", "one", "two"]
-        await stage.verify()

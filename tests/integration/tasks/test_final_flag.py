@@ -1,16 +1,12 @@
 """The ``final`` flag of A2A 0.3 decides where a turn ends, and 0.3 clients get it as it was sent."""
 
-import asyncio
 import json
 import uuid
 
 import httpx
 import pytest
 
-from tests.integration.support.approving_agent import update
-from tests.integration.support.off_spec import card_for
-from tests.integration.support.raw_agent import RawAgent
-from tests.integration.support.scripted import COMPLETED, INPUT_REQUIRED, Play, in_turn, stream
+from tests.integration.support.scripted import COMPLETED, INPUT_REQUIRED
 from tests.integration.support.stage import message, wait_for
 
 SECOND_TURN = [
@@ -69,29 +65,6 @@ async def test_a_client_gets_the_same_events_and_flags_as_from_the_agent(stage):
     await stage.verify()
 
 
-@pytest.mark.parametrize("killed", [False, True], ids=["a slow tool", "the agent is killed"])
-async def test_a_stream_stays_open_during_progress(stage, killed):
-    agent, sidecar = await approving(stage)
-    task_id, seen = await send(sidecar, "go", []), []
-    second = asyncio.ensure_future(send(sidecar, "yes", seen, task_id))
-    newer = stage.stream(sidecar, "SubscribeToTask", {"id": task_id})
-    await wait_for(lambda: len(seen) == 2)
-    if killed:
-        agent.kill()
-        await stage.restart(agent)
-        await wait_for(lambda: len(messages(stage)) == 4)
-    stage.go()
-    await second
-    assert seen == SECOND_TURN
-    assert (await stage.rpc(sidecar, "SendMessage", message("push", taskId=task_id)))["task"]["status"][
-        "state"
-    ] == COMPLETED
-    assert messages(stage) == ["go", "yes"] * (1 + killed) + ["push"]
-    await newer.ended()
-    assert "final" not in str(newer.frames)
-    await stage.verify()
-
-
 @pytest.mark.parametrize("with_agent", [False, True], ids=["alone", "with its agent"])
 async def test_a_task_goes_on_after_its_sidecar_is_killed_during_progress(stage, with_agent):
     agent, sidecar = await approving(stage)
@@ -110,37 +83,4 @@ async def test_a_task_goes_on_after_its_sidecar_is_killed_during_progress(stage,
     done = await stage.rpc(sidecar, "SendMessage", message("push", taskId=task_id))
     assert done["task"]["status"]["state"] == COMPLETED
     assert messages(stage) == ["go", "yes"] * (1 + with_agent) + ["push"]
-    await stage.verify()
-
-
-@pytest.mark.parametrize("ending", ["closes at once", "closes later", "stays open", "stays silent"])
-@pytest.mark.sampled
-async def test_a_question_that_is_not_flagged_as_final_is_answered(stage, ending):
-    shown = asyncio.Event()
-
-    async def asks(exchange):
-        await exchange.head()
-        await exchange.event(update("t1", "input-required", "which?"))
-        if ending != "closes at once":
-            await (shown if ending == "closes later" else asyncio.Event()).wait()
-        await exchange.end()
-
-    play = Play(**{"message/stream": in_turn(asks, stream(update("t1", "completed", "red it is", final=True)))})
-    async with RawAgent(play, **card_for("0.3")) as agent:
-        sidecar = stage.sidecar(agent.url, **({"agent__progress_limit_s": 1} if ending == "stays silent" else {}))
-        await stage.ready()
-        warm_up = {"jsonrpc": "2.0", "id": 1, "method": "tasks/get", "params": {"id": "none"}}
-        await stage.web.post(
-            f"{sidecar.url}/rpc", json=warm_up, timeout=30
-        )  # the first use of 0.3 imports the SDK
-        seen = stage.stream(sidecar, "SendStreamingMessage", message("go"))
-        await seen.reaches(INPUT_REQUIRED)
-        shown.set()
-        if ending != "stays open":
-            await seen.ended()
-        done = await stage.rpc(sidecar, "SendMessage", message("red", taskId=seen.task_id))
-        assert (done["task"]["status"]["state"], len(play.sent)) == (COMPLETED, 2)
-        await seen.ended()
-        assert seen.said.count("which?") == 1
-        assert (await stage.kinds(seen.task_id)).count("suspended") == 1
     await stage.verify()

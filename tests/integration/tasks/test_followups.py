@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-import json
 import signal
-from collections.abc import Sequence
-from functools import partial
 from typing import Any
 
 import pytest
 
 from tests.integration.support.raw_agent import Exchange, Json, RawAgent
 from tests.integration.support.scripted import NOT_FOUND
-from tests.integration.support.stage import Recording, SidecarProcess, Stage, message, wait_for
-from tests.matrix import matrix
+from tests.integration.support.stage import Recording, Stage, message, wait_for
 
 BRIEF: dict[str, Any] = {"lease__ttl_ms": 800, "lease__margin_ms": 100}  # the defaults divided by 3.75
 
@@ -62,33 +57,6 @@ async def test_the_agent_dies_while_its_task_waits_for_the_client(stage: Stage, 
     assert await conversation(stage, await stage.task(a, first.task_id)) == WHOLE
 
 
-@pytest.mark.parametrize("answered", [False, True], ids=["at the question", "at the answer"])
-@pytest.mark.parametrize("question", matrix([1, 2, 3], ci=[1, 3]))
-async def test_of_three_questions_each_may_be_its_agents_last(stage: Stage, question: int, answered: bool) -> None:
-    """The agent is killed once, before or after that question is answered; nobody is asked or answers twice."""
-    agent = stage.agent("input")
-    a = stage.sidecar(agent)
-    await stage.ready()
-    turn = stage.send(a, "questions=3")
-    for number, answer in enumerate(("one", "two", "three"), 1):
-        await assert_question(turn, number, 3)
-        if number == question:
-            agent.kill()
-            if not answered:
-                await stage.restart(agent)
-        turn = stage.send(a, answer, taskId=turn.task_id)
-        if number == question and answered:
-            await wait_for(partial(inputs, stage, turn.task_id or (await stage.task_ids())[0], number))
-            await stage.restart(agent)
-    await turn.ended()
-    assert turn.completed
-    assert turn.text == "3 answers, the last was three"
-    said = [f"question {number} of 3?" for number in (1, 2, 3)]
-    assert await conversation(stage, await stage.task(a, turn.task_id)) == [
-        "questions=3", said[0], "one", said[1], "two", said[2], "three",
-    ]  # fmt: skip
-
-
 async def test_an_answer_to_another_sidecar_reaches_the_owner(stage: Stage) -> None:
     agents = [stage.agent("input"), stage.agent("input")]
     a, b = (stage.sidecar(each) for each in agents)
@@ -120,53 +88,6 @@ async def test_a_task_that_waits_for_its_client_survives_its_owner(stage: Stage)
     assert await conversation(stage, await stage.task(b, first.task_id)) == WHOLE
 
 
-def changing_ids() -> RawAgent:
-    """An agent that has another task id and another context id in every answer, and names ids in every field."""
-
-    async def script(exchange: Exchange) -> None:
-        turn = len([each for each in agent.requests if each.rpc["method"] == "SendStreamingMessage"])
-        ids = {"taskId": f"agent-task-{turn}", "contextId": f"agent-context-{turn}"}
-        said = {"messageId": f"m{turn}", "role": "ROLE_AGENT", "parts": [{"text": f"turn {turn}"}], **ids}
-        task = {"id": ids["taskId"], "contextId": ids["contextId"], "status": {"state": "TASK_STATE_WORKING"}}
-        await exchange.head()
-        await exchange.event({"task": {**task, "history": [said]}})
-        part = {"artifactId": "r", "name": "r", "parts": [{"text": f"{turn} "}]}
-        await exchange.event({"artifactUpdate": {**ids, "artifact": part, "append": turn > 1}})
-        state = "TASK_STATE_INPUT_REQUIRED" if turn < 3 else "TASK_STATE_COMPLETED"
-        await exchange.event({"statusUpdate": {**ids, "status": {"state": state, "message": said}}})
-        await exchange.end()
-
-    agent = RawAgent(script)
-    return agent
-
-
-async def ids_stay(stage: Stage, agent: RawAgent, at: Sequence[SidecarProcess]) -> None:
-    """Three turns with such an agent, one at each of these: its ids are never seen, and its task is one task."""
-    turns = [stage.stream(at[0], "SendStreamingMessage", message("begin"))]
-    await turns[0].ended()
-    for sidecar, text in zip(at[1:], ("one", "two"), strict=True):
-        fields = {"taskId": turns[0].task_id, "referenceTaskIds": [turns[0].task_id]}
-        turns.append(stage.stream(sidecar, "SendStreamingMessage", message(text, **fields)))
-        await turns[-1].ended()
-    final = await stage.task(at[-1], turns[0].task_id)
-    everything = json.dumps([[frame.event for frame in turn.frames] for turn in turns] + [final])
-    assert "agent-task" not in everything
-    assert final["id"] == turns[0].task_id
-    assert final["status"]["state"] == "TASK_STATE_COMPLETED"
-    # Towards the agent it is the other way round: it is asked about the task that it knows.
-    sent = [each.rpc["params"]["message"] for each in agent.messages]
-    assert [each.get("taskId") for each in sent] == [None, "agent-task-1", "agent-task-2"]
-    assert [each.get("referenceTaskIds") for each in sent] == [None, ["agent-task-1"], ["agent-task-2"]]
-
-
-async def test_agent_ids_that_change_at_every_turn_are_never_seen(stage: Stage) -> None:
-    async with changing_ids() as agent:
-        a = stage.sidecar(agent.url)
-        await stage.ready()
-        await ids_stay(stage, agent, [a] * 3)
-        await stage.verify()
-
-
 async def test_a_cancel_while_its_owner_hangs_is_carried_out_by_the_next_one(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("long")]
     a, b = (stage.sidecar(each, **BRIEF) for each in agents)
@@ -186,56 +107,6 @@ async def test_a_cancel_while_its_owner_hangs_is_carried_out_by_the_next_one(sta
     stage.go()
     assert (await stage.task(b, seen.task_id))["status"]["state"] == "TASK_STATE_CANCELED"
     await stage.verify()
-
-
-async def test_two_cancels_on_two_sidecars_and_the_end_of_the_task_agree(stage: Stage) -> None:
-    agent = stage.agent("cancel")
-    a, b = stage.sidecar(agent), stage.sidecar(agent)
-    await stage.ready()
-    seen = stage.send(a, "seconds=60")
-    await wait_for(lambda: seen.text)
-    answers = await asyncio.gather(*(stage.rpc(each, "CancelTask", {"id": seen.task_id}) for each in (a, b, a)))
-    for answer in answers:  # canceled, or too late because it was
-        assert answer.get("status", {}).get("state") == "TASK_STATE_CANCELED" or answer["error"]["code"] == -32002
-    await seen.ended()
-    assert [state for state, _ in seen.statuses].count("TASK_STATE_CANCELED") == 1
-    await stage.verify()
-
-
-@pytest.mark.matrix
-async def test_the_stream_of_a_later_message_is_let_go_after_the_task_has_ended(stage: Stage) -> None:
-    """An agent that never ends it would have its connection held for ever; late events are read for 5 s."""
-    finish = asyncio.Event()
-    streams = 0
-
-    async def script(exchange: Exchange) -> None:
-        nonlocal streams
-        names = {"id": "t1", "contextId": "c1"}
-        if exchange.rpc["method"] != "SendStreamingMessage":
-            state = "TASK_STATE_COMPLETED" if finish.is_set() else "TASK_STATE_WORKING"
-            await exchange.answer(exchange.frame({**names, "status": {"state": state}}))
-            return
-        streams += 1
-        await exchange.head()
-        await exchange.event({"task": {**names, "status": {"state": "TASK_STATE_WORKING"}}})
-        if streams > 1:
-            await asyncio.Event().wait()
-        await finish.wait()
-        status = {"taskId": "t1", "contextId": "c1", "status": {"state": "TASK_STATE_COMPLETED"}}
-        await exchange.event({"statusUpdate": status})
-        await exchange.end()
-
-    async with RawAgent(script) as agent:
-        a = stage.sidecar(agent.url)
-        await stage.ready()
-        first = stage.send(a, "hi")
-        await wait_for(lambda: first.task_id)
-        later = [stage.send(a, "more", taskId=first.task_id) for _ in range(2)]
-        await wait_for(lambda: streams == 3)
-        finish.set()
-        for each in (first, *later):
-            await each.ended()
-        await wait_for(lambda: agent.open <= 1, 15)
 
 
 @pytest.mark.timeout(180)

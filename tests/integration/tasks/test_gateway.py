@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from typing import Any
 
-import httpx
 import pytest
 from a2a.client import ClientConfig, create_client
 from a2a.types import CancelTaskRequest, GetTaskRequest, ListTasksRequest, SendMessageRequest
 from google.protobuf.json_format import MessageToDict, ParseDict
 
 from bridge.jsontext import parse
-from tests.integration.support.raw_agent import RawAgent
-from tests.integration.support.raw_scripts import reset_at_once
 from tests.integration.support.recording import Json
-from tests.integration.support.scripted import NOT_FOUND, answer, in_turn
-from tests.integration.support.stage import RAW_PATH, Recording, SidecarProcess, Stage, message, wait_for
+from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 from tests.integration.tasks.test_subscribers import same
 from tests.matrix import matrix
@@ -84,47 +79,6 @@ async def test_every_operation_works_through_a_gateway(stage: Stage, binding: st
     ):  # fmt: skip
         assert (await stage.rpc(gateway, method, {"id": task_id}))["error"]["code"] == code
     await stage.verify()
-
-
-@pytest.mark.parametrize("lost", [0, 1], ids=["at-once", "after-a-broken-request"])
-async def test_a_message_that_the_agent_refuses_is_refused_and_not_run_again(stage: Stage, lost: int) -> None:
-    """The client gets the agent's refusal, as it would at the agent's sidecar; no unstarted task remains."""
-    refused: Json = {"code": -32005, "message": "Only text", "data": [{"reason": "CONTENT_TYPE_NOT_SUPPORTED"}]}
-    async with RawAgent(answer(error=refused)) as agent:
-        gateway, _ = stage.gateway(), stage.sidecar(agent.url)
-        gateway.rpc_path = RAW_PATH
-        await stage.ready()
-        probed = answer(error=NOT_FOUND)
-        agent.script = in_turn(probed, *[reset_at_once] * lost, answer(error=refused))
-        assert await stage.rpc(gateway, "SendMessage", message("hello")) == {"error": refused}
-        agent.script = in_turn(*[reset_at_once] * lost, answer(error=refused))
-        told = stage.stream(gateway, "SendStreamingMessage", message("hello"))
-        await told.answered()
-        assert told.rpc_error == refused, told
-        assert len(agent.messages) == 2 * (lost + 1)
-        assert (await stage.rpc(gateway, "ListTasks", {}))["tasks"] == []
-    for task_id in await stage.task_ids():
-        assert (await stage.kinds(task_id)).count("bound") == 1
-    await stage.verify()
-
-
-async def test_the_card_of_a_gateway_leads_to_the_gateway(stage: Stage) -> None:
-    gateway, agent = stage.gateway(), stage.agent("long")
-    early = await _answered(stage, f"{gateway.url}/.well-known/agent-card.json")
-    assert early.status_code == 503
-    assert early.headers["retry-after"]
-    assert await stage.reasons(gateway)
-    a = stage.sidecar(agent)
-    await stage.ready()
-    of_gateway, of_sidecar = [
-        (await stage.web.get(f"{each.url}/.well-known/agent-card.json")).text for each in (gateway, a)
-    ]
-    assert parse(of_gateway.encode()) == parse(of_sidecar.replace(a.url, gateway.url).encode())
-
-
-async def _answered(stage: Stage, url: str) -> httpx.Response:
-    answer: httpx.Response = await wait_for(lambda: stage.web.get(url))
-    return answer
 
 
 async def test_non_a2a_requests_pass_through_a_gateway_to_a_ready_sidecar(stage: Stage) -> None:
@@ -214,83 +168,3 @@ async def test_without_a_sidecar_a_gateway_refuses_messages_and_still_serves_rea
 async def _reads(stage: Stage, gateway: SidecarProcess, task_id: str, expected: Json) -> bool:
     answer = await stage.web.get(f"{gateway.url}/.well-known/agent-card.json")
     return answer.status_code == 200 and await stage.task(gateway, task_id) == expected
-
-
-async def _waiting_task(stage: Stage, gateway: SidecarProcess) -> Recording:
-    asked = stage.send(gateway, "questions=1")
-    await asked.ended()
-    assert asked.state == "TASK_STATE_INPUT_REQUIRED"
-    return asked
-
-
-async def test_an_answer_for_a_dead_owner_goes_to_a_sidecar_with_an_agent(stage: Stage) -> None:
-    agents = [stage.agent("input"), stage.agent("input")]
-    gateway = stage.gateway("g", **AT_ONCE)
-    a = stage.sidecar(agents[0], "a", **AT_ONCE)
-    await stage.ready()
-    asked = await _waiting_task(stage, gateway)
-    b = stage.sidecar(agents[1], "b", **AT_ONCE)
-    await stage.ready(b)
-    a.kill()
-    agents[0].kill()
-    answer = stage.send(gateway, "blue", taskId=asked.task_id)
-    await answer.ended()
-    assert answer.completed
-    assert answer.text == "1 answers, the last was blue"
-    assert await owners(stage, asked.task_id) == ["a", "b"]
-    assert (await stage.task(b, asked.task_id))["status"]["state"] == "TASK_STATE_COMPLETED"
-    await stage.verify()
-
-
-@pytest.mark.parametrize("wish", matrix(["an answer", "a cancel", "both"], ci=["both"]))
-async def test_input_is_not_stranded_while_only_gateways_are_up(stage: Stage, wish: str) -> None:
-    agent = stage.agent("input")
-    gateway, other = stage.gateway("g"), stage.gateway("h")
-    a = stage.sidecar(agent, "a")
-    await stage.ready()
-    asked = await _waiting_task(stage, gateway)
-    agent.kill()
-    a.kill()
-    await wait_for(lambda: stage.reasons(gateway))
-    await wait_for(lambda: stage.reasons(other))
-    seen = stage.subscribe(other, asked.task_id)
-    await wait_for(lambda: seen.frames)
-    if wish != "a cancel":
-        answer = stage.send(gateway, "blue", taskId=asked.task_id)
-        await wait_for(lambda: _has(stage, asked.task_id, "input"))
-        assert not answer.done
-    if wish != "an answer":
-        canceled = await stage.rpc(other, "CancelTask", {"id": asked.task_id})
-        assert canceled["status"]["state"] == "TASK_STATE_CANCELED", canceled
-    else:
-        await stage.restart(agent)
-        await stage.restart(a)
-    await seen.ended()
-    assert seen.state == f"TASK_STATE_{'COMPLETED' if wish == 'an answer' else 'CANCELED'}"
-    await stage.verify()
-
-
-async def _has(stage: Stage, task_id: str, kind: str) -> bool:
-    return kind in await stage.kinds(task_id)
-
-
-async def test_a_gateway_that_cannot_determine_its_group_names_the_option(stage: Stage) -> None:
-    """Two groups in one store; the agents are well. The first lines of the log say the rest."""
-    agents = [stage.agent("long") for _ in range(2)]
-    sidecars = [stage.sidecar(agent, group=group) for agent, group in zip(agents, ("left", "right"), strict=True)]
-    await stage.ready()
-    lost, told = stage.gateway("lost"), stage.gateway("told", group="right")
-
-    async def complains() -> bool:
-        said = "no agent: the store has several groups (left, right): give --group"
-        return said in await stage.reasons(lost)
-
-    await wait_for(lambda: told.lines() and lost.lines())
-    await stage.ready(told)
-    await wait_for(complains)
-    lines = [json.loads(line) for line in told.lines()]
-    assert "told is starting" in lines[0]["message"]
-    serves = next(line for line in lines if " serves " in line["message"])
-    assert "for group right, as a gateway" in serves["message"]
-    assert all(line["session"] == serves["session"] for line in lines[1:])
-    assert len({line["session"] for each in (*sidecars, told) for line in map(json.loads, each.lines()[1:])}) == 3

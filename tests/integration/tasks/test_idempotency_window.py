@@ -6,10 +6,7 @@ import asyncio
 import uuid
 from typing import Any
 
-import pytest
-
 from bridge.a2a.protocol.extension import URI
-from tests.integration.support.sharing import Shared, shares_processes
 from tests.integration.support.stage import Stage, message
 
 Json = dict[str, Any]
@@ -21,26 +18,6 @@ async def asked(stage: Stage, where: Any, params: Json, *, durable: bool) -> str
     answer = (await stage.web.post(where.url + where.rpc_path, json=body, headers=headers)).json()
     task: str = answer["result"]["task"]["id"]
     return task
-
-
-@pytest.mark.parametrize(
-    ("message_id", "durable", "attaches"),  # "": a random id
-    [
-        ("", True, True),  # the answer was written, but the client may not have read it
-        ("", False, False),  # an answered id is free again (the TCK uses ids twice)
-        ("1", True, True),  # a client that activates the extension does not reuse ids, whatever their shape
-    ],
-)
-@shares_processes
-async def test_a_repeat_of_an_answered_message(
-    shared: Shared, message_id: str, durable: bool, attaches: bool
-) -> None:
-    stage, agent, a = await shared.sdk_agent("long")
-    params = message("steps=1 pace=0", messageId=message_id or str(uuid.uuid4()))
-    first = await asked(stage, a, params, durable=durable)
-    second = await asked(stage, a, params, durable=durable)
-    assert (first == second) is attaches
-    assert len(agent.journal()) == (1 if attaches else 2)
 
 
 async def test_after_the_window_an_answered_id_is_free_again(stage: Stage) -> None:

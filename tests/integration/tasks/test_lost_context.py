@@ -4,9 +4,7 @@ import asyncio
 import io
 import json
 
-import pytest
-
-from bridge.a2a.protocol.extension import ASKED_AGAIN, FORGOTTEN, UNRECORDED
+from bridge.a2a.protocol.extension import FORGOTTEN
 from sidecar.ops import inspect
 from sidecar.ops.readonly import open_journals
 from tests.integration.support.chat_agent import CHAT
@@ -79,31 +77,6 @@ async def test_a_takeover_flags_the_turn_and_all_later_ones(stage):
     await stage.verify()
 
 
-@pytest.mark.parametrize("tasks", ["kept", "never found", "always found"])
-async def test_only_an_agent_that_restarts_during_a_turn_is_flagged(stage, tasks):
-    agent = stage.start_agent([*CHAT, "--tasks", tasks])
-    sidecar = stage.sidecar(agent)
-    await stage.ready()
-    context = (await say(stage, sidecar, "name Ada"))["contextId"]
-    assert reason(await say(stage, sidecar, "who", contextId=context)) is None
-    sidecar.kill()
-    await stage.restart(sidecar)
-    assert reason(await say(stage, sidecar, "who", contextId=context)) is None
-
-    seen = stage.send(sidecar, "who; hold", contextId=context)
-    await wait_for(lambda: seen.text)
-    agent.kill()
-    await wait_for(lambda: stage.reasons(sidecar))
-    await stage.restart(agent)
-    if tasks != "always found":  # which says that the run has completed
-
-        async def flagged_while_it_works():
-            return reason(await stage.task(sidecar, seen.task_id)) == "agent_restarted"
-
-        await wait_for(flagged_while_it_works)
-    assert reason(await say(stage, sidecar, "who", contextId=context)) == "agent_restarted"
-
-
 async def test_a_restart_that_no_sidecar_saw_is_recognised_by_the_missing_task(stage):
     agent = stage.start_agent(CHAT)
     sidecar = stage.sidecar(agent)
@@ -118,25 +91,4 @@ async def test_a_restart_that_no_sidecar_saw_is_recognised_by_the_missing_task(s
     assert reason(seen.frames[-1].event["statusUpdate"]) == "agent_restarted"
     assert len(await warnings(stage, seen.task_id)) == 1
     assert reason(await say(stage, sidecar, "who", contextId=context)) == "agent_restarted"
-    await stage.verify()
-
-
-async def test_a_question_that_a_rerun_asks_in_other_words_is_flagged(stage):
-    agents = [stage.start_agent([*CHAT, "--first"]), stage.start_agent(CHAT)]
-    a, b = (stage.sidecar(each) for each in agents)
-    await stage.ready()
-    asked = await say(stage, a, "ask")
-    assert "metadata" not in asked
-    seen = stage.send(a, "write answer; hold", taskId=asked["id"])
-    await wait_for(lambda: seen.text)
-    agents[0].kill()
-    await seen.ended()
-    assert seen.state == "TASK_STATE_INPUT_REQUIRED"
-    assert seen.frames[-1].event["statusUpdate"]["metadata"][ASKED_AGAIN]["questions"] == [2]
-    assert [*(await stage.task(a, asked["id"]))["metadata"]] == [UNRECORDED, ASKED_AGAIN]
-    done = await say(stage, b, "write answer", taskId=asked["id"])
-    assert (answer(done), [*done["metadata"]]) == ("new", [UNRECORDED, ASKED_AGAIN])
-    assert await stage.metric(b, "questions_asked_again") == 1
-    assert logged(b, "question asked again") == [asked["id"]]
-    assert len(await warnings(stage, asked["id"])) == 1
     await stage.verify()

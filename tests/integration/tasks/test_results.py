@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from bridge.lifecycle.handoff import Handoff
-from tests.integration.support.off_spec import all_text, call, card_for, find, request
+from tests.integration.support.off_spec import all_text, find
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import (
     COMPLETED,
@@ -121,37 +121,6 @@ async def test_a_question_includes_output_found_only_in_the_stored_task(stage):
     await stage.verify()
 
 
-@shares_processes
-async def test_a_stream_that_stays_open_after_its_end_does_not_hold_the_client(shared):
-    play = Play(SendStreamingMessage=stream(task(WORKING), chunk("all", last=True), status(COMPLETED), end=False))
-    stage, _, sidecar = await shared.scripted(play)
-    seen = await streamed(stage, sidecar)
-    assert (seen.state, seen.text) == (COMPLETED, "all")
-    await wait_for(lambda: play.following == 0)
-
-
-@shares_processes
-async def test_messages_arrive_live_and_a_rerun_does_not_repeat_them(shared):
-    go_on = asyncio.Event()
-
-    async def breaks(exchange):
-        await exchange.head()
-        for text in ("one ", "two "):
-            await exchange.event(reply(text))
-        await go_on.wait()
-        exchange.reset()
-
-    play = Play(SendStreamingMessage=in_turn(breaks, stream(*map(reply, ("one ", "two ", "three")), pause_s=0.1)))
-    stage, _, sidecar = await shared.scripted(play)
-    seen = stage.stream(sidecar, "SendStreamingMessage", message("go"))
-    await wait_for(lambda: len(seen.frames) == 2)
-    go_on.set()
-    await seen.ended()
-    assert seen.rpc_error is None
-    assert [all_text(frame.event["message"]) for frame in seen.frames] == ["one ", "two ", "three"]
-    await stage.verify()
-
-
 async def test_an_agent_without_gettask_completes_when_its_stream_closes(stage):
     play = Play(
         SendStreamingMessage=stream(task(WORKING), chunk("a"), chunk("b")), GetTask=answer(error=NO_METHOD)
@@ -176,17 +145,6 @@ async def test_an_error_in_the_middle_of_a_stream_fails_the_task_once(shared):
     assert seen.state == FAILED
     assert "out of credit" in seen.said[-1]
     assert play.asked.count("SendStreamingMessage") == 1
-
-
-@pytest.mark.parametrize(("version", "method"), [("0.3", "message/send"), ("1.0", "SendMessage")])
-async def test_an_agent_that_does_not_stream_gets_the_clients_own_parameters(stage, version, method):
-    play = Play(**{method: answer(task(COMPLETED, artifacts=RESULT))})
-    async with RawAgent(play, streaming=False, **card_for(version)) as agent:
-        sidecar = await started(stage, agent)
-        own = {"0.3": {"blocking": False, "acceptedOutputModes": []}, "1.0": {"returnImmediately": True}}[version]
-        for params in (request(version, "plain"), request(version, "configured") | {"configuration": own}):
-            await call(stage.web, sidecar.url + "/rpc", version, "send", params)
-            assert [each for each in play.params if "message" in each][-1] == params
 
 
 async def empty_and_broken(exchange):

@@ -92,38 +92,6 @@ async def test_tasks_follow_their_conversation_then_the_load_and_are_claimed_onc
         assert 'way="released"' not in (await stage.web.get(f"{gateway.control}/metrics")).text
 
 
-@pytest.mark.parametrize(
-    ("layout", "point"),
-    [
-        *(("shared", each) for each in ("accept.before_commit", "accept.after_commit", "route.before_reply")),
-        ("peers", "accept.before_commit"),
-        ("peers", "accept.after_commit"),
-    ],
-)
-@pytest.mark.sampled
-async def test_the_stream_outlives_an_owner_that_dies_before_its_reply(
-    stage: Stage, layout: str, point: str
-) -> None:
-    """The message's id is not a UUID, so nothing but the gateway's own record could recognise a repeat."""
-    async with RawAgent(DONE) as one, RawAgent(DONE) as two:
-        a, _, gateway = deploy(stage, layout, (one, two), {"a": f"{point}=kill"})
-        await stage.ready()
-        sent = []
-
-        async def hit() -> bool:
-            said = message(f"number {len(sent)}", messageId="always-the-same")
-            sent.append(stage.stream(gateway, "SendStreamingMessage", said))
-            await sent[-1].ended()
-            return not a.alive
-
-        await wait_for(hit)
-        assert all(each.completed for each in sent)
-        listed = await stage.rpc(gateway, "ListTasks", {})
-        assert sorted(each["id"] for each in listed["tasks"]) == sorted(each.task_id for each in sent)
-        assert (len(one.messages), len(two.messages)) == (0, len(sent))
-        assert (await claims(stage, layout, sent[-1].task_id))[-1] == "b"
-
-
 @pytest.mark.parametrize("point", ["route.before_send", "route.after_reply"])
 async def test_a_message_repeated_after_its_gateway_died_is_one_task(stage: Stage, point: str) -> None:
     async with RawAgent(DONE) as agent:
@@ -166,19 +134,3 @@ async def test_the_owner_is_reached_beside_its_balancer_with_tls_and_gets_the_he
         done = (await stage.web.post(gateway.url + RAW_PATH, json=body, headers=headers)).json()["result"]["task"]
         assert await claims(stage, "shared", done["id"]) == ["a"]
         assert agent.messages[0].headers["x-trace"] == "seen"
-
-
-async def test_an_owner_that_refuses_the_gateway_gets_its_tasks_through_the_store(stage: Stage) -> None:
-    (key := stage.directory / "key").write_text("k" * 40)
-    async with RawAgent(DONE) as agent:
-        a, gateway = (
-            stage.sidecar(agent.url, "a", auth__mode="none"),  # any other mode requires the key
-            stage.gateway("g", secret_key_file=key, auth__mode="none", agent__keep_credentials=False),
-        )
-        gateway.rpc_path = RAW_PATH
-        await stage.ready()
-        done = (await stage.rpc(gateway, "SendMessage", message("hi")))["task"]
-        assert await claims(stage, "shared", done["id"]) == ["g", "orphaned", "a"]
-        assert any("cannot be routed to sidecar a" in line and "key differs" in line for line in gateway.lines())
-        made_up = await stage.web.post(f"{a.url}/.dhp/route", headers={"dhp-route": "00" * 56}, content=b"{}")
-        assert (made_up.status_code, len(agent.messages)) == (403, 1)

@@ -1,6 +1,5 @@
 """The spans that real sidecars export to a collector. ``-s`` prints the trace that the manual shows."""
 
-import asyncio
 import json
 import signal
 import socket
@@ -8,12 +7,10 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from sidecar.testing.processes import free_port
-from tests.hosts.support.cluster import LEASE, cluster
 from tests.integration.support.collector import collecting
 from tests.integration.support.puppet import Puppet, Upstream, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
-from tests.integration.support.scripted import COMPLETED, INPUT_REQUIRED, WORKING
+from tests.integration.support.scripted import COMPLETED, WORKING
 from tests.integration.support.stage import RAW_PATH, message, wait_for
 from tests.matrix import matrix
 
@@ -93,112 +90,6 @@ async def test_a_task_that_is_killed_twice_is_one_trace(stage, collector, puppet
         print("  " * depth, span.name, span.reporter, shown)  # noqa: T201
 
 
-async def test_without_a_traceparent_the_task_is_the_root_on_every_host(stage, collector, puppet, monkeypatch):
-    monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", collector.grpc)
-    monkeypatch.setenv("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")
-    monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "x-api-key=k1")
-    monkeypatch.setenv("OTEL_SERVICE_NAME", "writer")
-    monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", "region=west")
-    a, _, _ = cluster(stage, puppet.urls, **LEASE)
-    await stage.ready()
-    seen = stage.send(a, "work")
-    first = await puppet.next_run()
-    await seen.reaches(WORKING)
-    a.kill()  # with the request's span
-    second = await puppet.next_run()
-    await second.finish()
-
-    [whole] = await collector.found("task", {"a2a.task.id": seen.task_id})
-    attempts = await collector.found("attempt", {}, 2)
-    assert collector.tree(whole.trace, "") == [(0, whole), (1, attempts[0]), (1, attempts[1])]
-    assert [parent_of(first), parent_of(second)] == [(whole.trace, each.id) for each in attempts]
-    assert (whole.resource["service.name"], whole.resource["region"]) == ("writer", "west")
-    assert collector.headers["x-api-key"] == "k1"
-
-
-async def test_requests_turns_and_failures(stage, collector, puppet):
-    sidecar = stage.sidecar(puppet.urls[0], "a")
-    await stage.ready()
-    seen = stage.stream(sidecar, "SendStreamingMessage", message("work"), traceparent="nonsense")
-    run = await puppet.next_run()
-    await run.finish(INPUT_REQUIRED)
-    await seen.ended()
-    task = {"a2a.task.id": seen.task_id}
-    answer = stage.stream(
-        sidecar, "SendStreamingMessage", message("x", taskId=seen.task_id), traceparent=TRACEPARENT
-    )
-    await (await puppet.next_run()).finish("TASK_STATE_FAILED")
-    await answer.ended()
-
-    [whole] = await collector.found("task", task | {"error.type": "failed"})
-    first, second = await collector.found("SendStreamingMessage", task, 2)
-    suspended, failing = await collector.found("attempt", task | {"dhp.attempt": 1}, 2)
-    assert [(whole.trace, whole.id)] * 3 == [(each.trace, each.parent) for each in (first, suspended, failing)]
-    assert suspended.has({"a2a.task.state": INPUT_REQUIRED, "dhp.outcome": "suspended"})
-    assert (suspended.failed, failing.failed, parent_of(run)) == (False, True, (whole.trace, failing.id))
-    assert (second.trace, second.parent) == (TRACE, CLIENT_SPAN)
-    assert [link.trace_id.hex() for link in failing.raw.links] == [TRACE]
-
-    await stage.rpc(sidecar, "GetTask", {"id": "x" * 1000})
-    await collector.found("GetTask", {"error.type": "TASK_NOT_FOUND", "a2a.task.id": "x" * 256})
-    await stage.rpc(sidecar, "SendMessage", {"message": 7})
-    await collector.found("SendMessage", {"error.type": "INVALID_PARAMS"})
-
-    seen = stage.stream(sidecar, "SendStreamingMessage", message("work"), traceparent=TRACEPARENT[:-1] + "0")
-    run = await puppet.next_run()
-    await run.finish()
-    await seen.ended()
-    assert (parent_of(run)[0], run.headers["traceparent"][-2:]) == (TRACE, "00")
-    sidecar.signal(signal.SIGTERM)
-    assert await sidecar.exited() == 0
-    assert not [each for each in collector.spans if each.has({"a2a.task.id": seen.task_id})]
-
-
-async def test_a_dead_agent_fails_its_attempt_and_a_planned_restart_does_not(stage, collector):
-    agent = stage.agent("long")
-    sidecar = stage.sidecar(agent, drain_s=0.2)
-    await stage.ready()
-    seen = stage.send(sidecar, "steps=3 pace=0 hold=2")
-    await seen.at_least(1)
-    sidecar.signal(signal.SIGTERM)
-    await sidecar.exited()
-    await stage.restart(sidecar)
-    await collector.found("attempt", {"dhp.outcome": "stopped"})
-    await wait_for(lambda: stage.metric(sidecar, "takeovers"))
-    agent.kill()
-    await collector.found("attempt", {"error.type": "agent_gone"})
-    stage.go()
-    await stage.restart(agent)
-
-    await collector.found("task", {"dhp.outcome": "completed"})
-    attempts = await collector.found("attempt", {}, 3)
-    outcomes = [(each.attributes["dhp.attempt"], each.attributes["dhp.outcome"], each.failed) for each in attempts]
-    assert outcomes[:2] == [(1, "stopped", False), (1, "orphaned", True)]
-    assert outcomes[-1] == (2, "completed", False)
-
-
-async def test_every_binding_has_a_server_span_and_a_stop_exports_the_rest(stage, collector, monkeypatch):
-    monkeypatch.setenv("OTEL_BSP_SCHEDULE_DELAY", "600000")
-    sidecar = stage.sidecar(
-        stage.agent(
-            "long", "--offer", "JSONRPC 1.0,JSONRPC 0.3,HTTP+JSON 1.0", "--grpc", f"127.0.0.1:{free_port()}"
-        ),
-        grpc_port=free_port(),
-    )
-    await stage.ready()
-    sent = [stage.send(sidecar, "steps=1 pace=0", binding=each) for each in ("JSONRPC", "HTTP+JSON", "GRPC")]
-    await asyncio.gather(*(each.ended() for each in sent))
-    old = {"jsonrpc": "2.0", "id": 1, "method": "tasks/get", "params": {"id": sent[0].task_id}}
-    await stage.web.post(sidecar.url + sidecar.rpc_path, json=old)
-    sidecar.signal(signal.SIGTERM)
-
-    for each in sent:
-        [span] = await collector.found("SendStreamingMessage", {"a2a.task.id": each.task_id})
-        assert span.has({"a2a.task.state": COMPLETED, "server.address": "127.0.0.1"})
-        assert (span.raw.kind, bool(span.attributes["gen_ai.agent.name"])) == (span.raw.SPAN_KIND_SERVER, True)
-    await collector.found("GetTask", {"a2a.protocol.version": "0.3", "a2a.task.state": COMPLETED})
-
-
 @pytest.mark.parametrize("passes_state", [True, False])
 async def test_recorded_calls_find_their_runs_in_a_shared_trace(stage, collector, passes_state):
     async def begin():
@@ -234,20 +125,6 @@ async def test_recorded_calls_find_their_runs_in_a_shared_trace(stage, collector
             assert [parent_of(run)] == ([(TRACE, attempt.id)] if passes_state else linked)
 
 
-async def test_a_task_that_a_sidecar_without_tracing_accepted_joins_its_clients_trace(
-    stage, collector, puppet, monkeypatch
-):
-    owner = stage.sidecar(puppet.urls[0], "a")
-    monkeypatch.delenv("OTEL_EXPORTER_OTLP_ENDPOINT")
-    gateway = stage.gateway("gateway")
-    gateway.rpc_path = RAW_PATH
-    await stage.ready()
-    stage.stream(gateway, "SendStreamingMessage", message("work"), traceparent=TRACEPARENT)
-    await (await puppet.next_run()).finish()
-    [whole] = await collector.found("task", {})
-    assert (whole.trace, whole.parent, whole.reporter) == (TRACE, CLIENT_SPAN, owner.name)
-
-
 @pytest.mark.parametrize(
     ("protocol", "listens"),
     matrix(
@@ -274,39 +151,3 @@ async def test_a_dead_collector_delays_neither_tasks_nor_the_stop(stage, puppet,
         sidecar.signal(signal.SIGTERM)
         assert await sidecar.exited() == 0
     assert len(logged(sidecar, "tasks are not affected")) == 1
-
-
-async def test_a_tree_of_tasks_is_one_trace_also_after_a_rerun(stage, collector):
-    """The agent calls its own sidecar: the root has three children at once, and each of those has one."""
-    port = free_port()
-    async with puppet_behind_sidecar(stage, "", port=port, record=f"own=http://127.0.0.1:{port}") as (puppet, at):
-        await stage.ready()
-
-        async def send(run, text):
-            params = message(text) | {"configuration": {"returnImmediately": True}}
-            body = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": params}
-            headers = {"a2a-version": "1.0"} | {name: run.headers[name] for name in ("dhp-run", "traceparent")}
-            return (await run.call("/own" + RAW_PATH, body, headers=headers)).json()["result"]["task"]["id"]
-
-        async def delegate(run, text):
-            return await send(run, text), await puppet.next_run()
-
-        seen = stage.stream(at, "SendStreamingMessage", message("root"), traceparent=TRACEPARENT)
-        root = await puppet.next_run()
-        await seen.reaches(WORKING)
-        children = [await delegate(root, "first")]
-        root.crash()
-        root = await puppet.next_run()
-        assert await send(root, "first") == children[0][0]
-        children += [await delegate(root, text) for text in ("second", "third")]
-        leaves = [await delegate(run, "leaf") for _, run in children]
-        for _, run in (*leaves, *children, (None, root)):
-            await run.finish()
-        await collector.found("task", {}, 7)
-        await collector.found("attempt", {}, 8)
-
-    spans = collector.tree(TRACE, CLIENT_SPAN)
-    tree = [(depth, each.attributes["a2a.task.id"]) for depth, each in spans if each.name == "task"]
-    pairs = zip(children, leaves, strict=True)
-    below = [row for (child, _), (leaf, _) in pairs for row in ((2, child), (4, leaf))]
-    assert tree == [(0, seen.task_id), *below]

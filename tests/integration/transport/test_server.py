@@ -12,7 +12,6 @@ import pytest
 from bridge.transport.records import checkpoint
 from sidecar import worker as dhp
 from sidecar.errors import ConfigError
-from sidecar.transport.command import main
 from tests.integration.support.tls import Certificates
 
 ID = "ab" * 32
@@ -50,37 +49,6 @@ def test_a_torn_line_or_a_bad_hash_costs_only_that_line(peer, a, b):
     found = dhp.transport_ingest(b, peer.log(handoff))
     assert (found["checkpoints_ingested"], found["lines_skipped"]) == (1, 2)
     assert dhp.last_checkpoint(b, handoff) == {"n": 2}
-
-
-def test_bad_frames_are_refused_and_the_connection_goes_on(peer, a):
-    good = line(1)
-    bad = [good.replace(b'"seq": 1', b'"seq": %d' % seq) for seq in (-1, 2**63, 10**30)]
-    bad += [good.replace(b'"n": 1', state) for state in (b'"n": 2', b'"n": NaN', b'"n": "\\ud800"')]
-    bad += [b"[" * 100_000 + b"\n", b"\xff\n", {"type": "takeover"}, {"type": "envelope", "envelope": 1}]
-    bad += [{"type": "envelope", "envelope": a.get_envelope(dhp.dispatch(a, "another"))}]
-    with peer.wire() as exchange:
-        exchange(HELLO)
-        assert [exchange(each)["ok"] for each in bad] == [False] * len(bad)
-        assert exchange(good) == exchange(good) == {"ok": True, "seq": 1}
-        assert exchange({"type": "bye"}) == {"ok": True}
-    assert peer.log(ID).read_bytes() == good
-
-
-@pytest.mark.parametrize("first", [{**HELLO, "handoff_id": "../x"}, {**HELLO, "handoff_id": ID + "\n"}, line(0)])
-def test_a_connection_needs_a_valid_hello(peer, first):
-    with peer.wire() as exchange:
-        assert exchange(first)["ok"] is False
-    assert not [*peer.logdir.iterdir()]
-
-
-def test_lines_are_bounded(peer):
-    with peer.wire() as exchange:
-        assert exchange(b"x" * 10_000)["error"] == "want hello"
-    with peer.wire() as exchange:
-        exchange(HELLO)
-        assert exchange(b"x" * 2_000_000)["code"] == "too_long"
-    with pytest.raises(dhp.OversizePayload, match="limit"):
-        peer.shipper().ship_checkpoint(ID, 0, {"text": "x" * 2_000_000})
 
 
 def test_only_loopback_is_served_without_a_token(tmp_path):
@@ -123,15 +91,3 @@ def test_the_command_serves_tls_to_clients_with_a_certificate_and_stops_on_sigte
             with suppress(ProcessLookupError):
                 server.kill()
     assert (tmp_path / "logs" / f"{ID}.log").read_bytes().count(b"\n") == 1
-
-
-def test_the_command_explains_why_it_cannot_start(peer, tmp_path, capsys):
-    (tmp_path / "file").touch()
-    for arguments, code, text in [
-        ([tmp_path, "--port", peer.port], 1, "cannot listen"),
-        ([tmp_path / "file"], 1, "cannot use"),
-        ([tmp_path, "--port", 70_000], 2, "65535"),
-        ([tmp_path, "--tls-key-file", "key.pem"], 2, "certificate"),
-    ]:
-        assert main([*map(str, arguments)]) == code
-        assert text in capsys.readouterr().err

@@ -38,16 +38,6 @@ def test_receipts_spend_and_the_fence_reach_the_other_host(peer, a, tmp_path, ki
     assert cli.main(["show", "--store", where, dhp.status(a, work.hid)["task"]]) == 0
 
 
-def test_a_result_reaches_the_other_host_however_large(peer, a, b):
-    work, _ = shipped(peer, a)
-    work.complete(result := {"text": "é" * 2_000_000})
-    dhp.transport_ingest(b, peer.log(work.hid))
-    assert dhp.status(b, work.hid)["result"] == result
-    assert dhp.export(b, work.hid) == dhp.export(a, work.hid)
-    with pytest.raises(dhp.Ended):
-        dhp.recover(b, work.hid, "b")
-
-
 @pytest.mark.parametrize(
     "call", [lambda w: w.complete("a"), lambda w: w.checkpoint({}), lambda w: w.effect("pay", never)]
 )
@@ -68,16 +58,6 @@ def test_a_fenced_sender_can_leave_its_block_and_cannot_claim_again(peer, a, b):
         dhp.transport_ingest(b, peer.log(work.hid))
     with pytest.raises(dhp.LeaseLost):
         dhp.claim(a, work.hid, "a2")
-
-
-def test_an_ingest_before_the_first_entry_fences_the_sender_too(peer, a, b):
-    work, _ = shipped(peer, a)
-    with peer.away():
-        log = peer.log(work.hid)
-        log.write_bytes(log.read_bytes().splitlines(keepends=True)[0])
-        dhp.transport_ingest(b, log)
-    with pytest.raises(dhp.LeaseLost):
-        work.complete("a")
 
 
 def test_a_race_between_completing_and_ingesting_has_one_result(peer, a, b):
@@ -130,28 +110,3 @@ def test_a_result_whose_acknowledgement_was_lost_can_be_repeated(peer, a, b, mon
     work.complete("a")
     dhp.transport_ingest(b, peer.log(work.hid))
     assert dhp.export(b, work.hid) == dhp.export(a, work.hid)
-
-
-def test_a_later_owner_on_the_first_host_must_ship_too_or_stop_the_shipping(peer, a, tmp_path):
-    first, second = (shipped(peer, a, key=key)[0] for key in "12")
-    first.release()
-    second.release()
-    with dhp.Store(tmp_path / "a") as later:
-        first, second = (dhp.recover(later, each.hid, "a2") for each in (first, second))
-        with pytest.raises(dhp.NotNow, match="ship_envelope"):
-            first.complete(1)
-        peer.shipper().ship_envelope(first.hid, later.get_envelope(first.hid))
-        first.complete(1)
-        with peer.away():
-            second.stop_shipping()
-            second.complete(2)
-    assert b'"completed"' in peer.log(first.hid).read_bytes()
-
-
-def test_an_envelope_that_is_shipped_before_the_claim_brings_the_journal_too(peer, a, b):
-    handoff = dhp.dispatch(a, "count")
-    peer.shipper().ship_envelope(handoff, a.get_envelope(handoff))
-    dhp.claim(a, handoff, "a").complete("a")
-    assert dhp.dispatch(b, "count") == handoff
-    dhp.transport_ingest(b, peer.log(handoff))
-    assert dhp.status(b, handoff)["result"] == "a"

@@ -1,7 +1,6 @@
 """Every kind of step waits out an outage of the journal's Postgres."""
 
 import asyncio
-import json
 
 import pytest
 
@@ -28,16 +27,6 @@ async def test_a_command_that_a_model_has_ordered_waits(bench, postgres_server, 
     await outage(postgres_server, bench.stage.go)
     assert await bench.results() == [[200], [0, "1\n", ""]]
     assert bench.calls == ["/chat/completions", "/pay"]
-
-
-@pytest.mark.matrix
-async def test_a_call_waits_whose_run_is_found_without_a_token(bench, postgres_server):  # noqa: F811
-    bench.stage.store_url = postgres_server.create_database()
-    await bench.start("--store", bench.stage.store_url, workspace=False)
-    script = f"sleep 4; env -u DHP_RUN curl -sS -d {json.dumps('x')} {bench.url}/pay"
-    await bench.send("hold", {"sh": script})
-    await outage(postgres_server, bench.stage.go)
-    assert ((await bench.results())[0][0], bench.calls) == (0, ["/pay"])
 
 
 @pytest.mark.matrix

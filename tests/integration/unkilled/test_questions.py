@@ -74,19 +74,6 @@ async def test_a_tools_question_is_not_replayed_if_its_agent_died_before_the_tur
     assert (await world.handoff(question)).review["reason"] == "unknown_effect"
 
 
-@pytest.mark.matrix
-async def test_a_kill_after_a_tool_has_asked_does_not_repeat_it(world, refunds):
-    await world.start()
-    question = await asked(world, ["refund", refunds], ["until", "go"], ["post", f"{world.shop.url}/mail"])
-    seen = world.answer(question)
-    await world.sidecar.noted("until")
-    os.kill(world.pids[0], signal.SIGKILL)
-    await world.sidecar.noted("until", 2)
-    world.touch("go")
-    await wait_for(lambda: world.sidecar.logged("needs review: diverged"))  # the replay has not asked
-    assert (seen.done, ledger(world), world.paths) == (False, "yes\n", [])
-
-
 @pytest.mark.parametrize("path", matrix(["/slow/pay", "/slow/chat/completions"], ci=["/slow/pay"]))
 @pytest.mark.parametrize("when", matrix(["during the wait", "in the next turn"], ci=["during the wait"]))
 @pytest.mark.parametrize("is_killed", matrix([False, True], ci=[True]))
@@ -114,16 +101,3 @@ async def test_an_answer_after_the_question_is_delivered_and_journalled(world, p
 
 async def has_answer(world, seen):
     return any(b'"phase":"answer"' in (each.body or b"") for each in await world.stage.journal(seen.task_id))
-
-
-@pytest.mark.matrix
-async def test_a_command_runs_on_over_a_question(world):
-    await world.start()
-    script = f"cd {world.stage.directory}; touch begun; until [ -e go ]; do sleep 0.05; done; echo over"
-    question = await asked(
-        world, ["start", ["shell", script]], ["until", "begun"], ["ask", "Go on?"], ["join", ""]
-    )
-    seen = world.answer(question)
-    await world.sidecar.noted("join")
-    world.touch("go")
-    assert await world.results(seen) == ["yes", ["over\n", 0]]

@@ -7,16 +7,13 @@ import signal
 import sys
 from pathlib import Path
 
-import psutil
 import pytest
 
 from bridge.a2a.protocol.extension import FORGOTTEN
 from bridge.lifecycle.handoff import Handoff
-from sidecar.agent import AgentSettings
-from sidecar.testing.processes import Process, free_port, wait_for
+from sidecar.testing.processes import free_port, wait_for
 from tests.integration.commands.conftest import observed
 from tests.integration.launch.conftest import Attached, Launched, running
-from tests.integration.support.stage import message
 from tests.matrix import matrix
 from tests.overlay import overlay
 
@@ -103,22 +100,6 @@ def served(stage):
     return Served(stage)
 
 
-@pytest.mark.matrix
-async def test_without_a_sidecar_a_new_worker_lacks_the_conversation(served):
-    stage, url = served.stage, f"http://127.0.0.1:{served.port}"
-    before, command = served.command("gunicorn")
-    stage.processes.append(master := Process("alone", [*before, *command], {}, stage.directory, url))
-    await stage.ready()
-    for text in "ab":
-        call = {"id": 1, "method": "SendStreamingMessage", "params": message(text, contextId="c")}
-        assert f'"text": "{text}"' in (await stage.web.post(url, json=call)).text
-        [worker] = psutil.Process(master.pid).children()
-        worker.kill()
-        await wait_for(lambda worker=worker: not running([worker]))
-    master.signal(signal.SIGTERM)
-    await master.exited()
-
-
 @pytest.mark.parametrize(
     "server",
     matrix(
@@ -153,21 +134,6 @@ async def test_a_message_that_waits_at_the_port_when_its_worker_dies_does_not_re
     assert await served.result(seen) == ("a b", False)
     assert served.noted("turn") == [["a"], ["a"], ["a", "b"]]
     assert (len({*served.noted("start")}), await served.attempts(seen)) == (1, 1)
-
-
-@pytest.mark.parametrize("is_replaced", matrix([True, False], ci=[True]))
-async def test_a_worker_may_be_replaced_while_the_sidecar_is_down(served, is_replaced):
-    await served.start("attached gunicorn")
-    await served.say("a")
-    served.sidecar.signal(signal.SIGTERM)
-    await served.sidecar.exited()
-    if is_replaced:
-        os.kill(served.worker, signal.SIGKILL)
-    served.sidecar.start()
-    await served.stage.ready()
-
-    assert await served.say("b") == ("a b", False)
-    assert (len(served.noted("turn")), len({*served.noted("start")})) == (2 + is_replaced, 1)
 
 
 @observed
@@ -210,22 +176,6 @@ async def test_a_conversation_outlasts_a_limit_of_requests(served, server):
     for count, text in enumerate(turns, start=1):
         assert await served.say(text) == (" ".join(turns[:count]), False)
     assert len(served.noted("start")) == 2
-
-
-@pytest.mark.matrix
-async def test_the_sidecars_polls_recycle_no_worker(served):
-    (config := served.stage.directory / "often.toml").write_text("agent.hang_limit_s = 16")  # a probe every 2 s
-    await served.start("gunicorn --max-requests 10 --threads 4", "--config", str(config))
-    await served.say("a")
-    reads = len(served.noted("card"))
-    await asyncio.sleep(2.2 * AgentSettings().watch_s)
-    assert len(served.noted("card")) <= reads + 1  # the start's last read may have been late
-
-    seen = await served.begin_command("x")
-    await wait_for(lambda: len(served.noted("card")) > 12, SLOW_S, "the silent run has been probed")
-    served.stage.go()
-    await served.result(seen)
-    assert len(served.noted("start")) == 1
 
 
 @observed

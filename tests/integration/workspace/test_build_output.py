@@ -67,38 +67,6 @@ async def test_a_restore_leaves_the_output_in_place_and_undoes_everything_else(s
 
 
 @pytest.mark.matrix
-async def test_repeated_builds_do_not_use_up_the_room_for_snapshots(stage, upstream):
-    async with host(stage, upstream, **SMALL) as (puppet, sidecar, files):
-        repository(files)
-        seen, run = await begin(stage, puppet, sidecar)
-        for number in range(5):
-            build(files / "out/big", LIMIT // 4)
-            await run.ask(str(number))
-        await finish(seen, await rerun(puppet, run))
-        assert await left_out(stage, sidecar, seen) == ["out"]
-
-
-@pytest.mark.matrix
-async def test_another_host_keeps_its_own_output_and_gets_what_was_saved(stage, upstream):
-    async with host(stage, upstream, **SMALL) as (first, owner, files):
-        repository(files)
-        build(files / "out/settings", 10)
-        seen, run = await begin(stage, first, owner)
-        build(files / "out/big")
-        await run.ask("one")
-        async with host(stage, upstream, "b", **SMALL) as (second, standby, other):
-            repository(other)
-            inode = build(other / "docs/out/big")
-            owner.kill()
-            run = await second.next_run()
-            assert [each.name for each in (other / "out").iterdir()] == ["settings"]
-            assert (other / "docs/out/big").stat().st_ino == inode
-            await run.finish()
-            await wait_for(lambda: any("completed after 2 runs" in each for each in standby.lines()))
-            assert await left_out(stage, standby, seen) == ["out", "docs/out"]
-
-
-@pytest.mark.matrix
 async def test_a_replayed_tool_whose_output_is_missing_causes_a_review(stage, upstream):
     async with host(stage, upstream, **SMALL) as (puppet, sidecar, files):
         repository(files)

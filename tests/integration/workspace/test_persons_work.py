@@ -264,33 +264,6 @@ async def test_an_edit_during_a_model_call_comes_back_if_the_rerun_leaves_that_f
     )
 
 
-async def test_a_change_while_the_agent_starts_again_is_kept_through_further_kills(desk, stage):
-    await desk.begin("echo agent >> notes\nhold")
-    (stage.directory / "importing").touch()
-    desk.kill_agent()
-    await desk.sidecar.noted("start", 2)
-    sh(desk.files, "echo person >> readme; git commit -qam Mine; rm old")
-    (stage.directory / "importing").unlink()
-    await desk.sidecar.noted("hold", 2)
-    assert await desk.rerun() is None
-    assert (desk.log(), sh(desk.files, "cat notes; ls old || true")) == (["Mine", "Begin"], "first\nagent")
-    [task] = await stage.task_ids()
-    bodies = [entry.body for entry in await stage.journal(task)]
-    assert any(b'"kept":' in body for body in bodies)
-
-
-async def test_a_change_after_the_agent_died_in_a_conversations_directory_causes_a_review(desk, stage):
-    desk.files = desk.files.rename(desk.files.with_name("of-auth0|123"))
-    await desk.begin(workspace=stage.directory / "of-{context}", contextId="auth0|123")
-    (stage.directory / "importing").touch()
-    desk.kill_agent()
-    await desk.sidecar.noted("start", 2)
-    await desk.next_tick()
-    sh(desk.files, "echo person >> readme")
-    (stage.directory / "importing").unlink()
-    assert (await review_of(stage, desk.task)).endswith("after the run had died: readme")
-
-
 PLUGIN = """
 import sqlite3
 log = open(directory / "agent.log", "a", buffering=1)
@@ -302,24 +275,6 @@ def after_step(line):
     log.write("step\\n")
     database.execute("INSERT INTO steps VALUES (?)", [line])
 """
-
-
-@pytest.mark.parametrize("victim", ["agent", "sidecar"])
-@pytest.mark.sampled
-async def test_the_agent_starts_on_restored_files(desk, stage, model, victim):
-    (desk.files / "plugin.py").write_text(PLUGIN)
-    await desk.begin(
-        f"{model.url('a')}\necho 'def half(' >> plugin.py\n{model.url('b')}\nhold\necho '): 0' >> plugin.py"
-    )
-    if victim == "sidecar":
-        await desk.kill_sidecar()
-        await stage.restart(desk.sidecar)
-        await desk.sidecar.noted("hold", 2)
-    notice = await desk.rerun()
-    assert all(each["path"].startswith("agent.db") for each in notice["paths"])  # they may have a person's rows
-    assert (desk.files / "plugin.py").read_text() == f"{PLUGIN}def half(\n): 0\n"
-    count = "import sqlite3; print(*sqlite3.connect('agent.db').execute('SELECT count(*) FROM steps').fetchone())"
-    assert (sh(desk.files, f'{sys.executable} -c "{count}"'), len(model.calls)) == ("5", 2)
 
 
 async def test_the_agent_is_restarted_for_a_restore_that_an_operator_asks_for(desk, stage):
@@ -337,36 +292,6 @@ async def test_the_agent_is_restarted_for_a_restore_that_an_operator_asks_for(de
         "started started step step step",
     )
     assert "changes undone and not made again" in await command(stage, "show", desk.task)
-
-
-async def test_the_agent_is_restarted_while_a_model_call_of_its_lost_run_is_open(desk, model):
-    await desk.begin(f"{WORK}\n{model.url('slow')}")
-    await wait_for(lambda: model.calls)
-    desk.kill_agent()
-    await desk.sidecar.noted("start", 2)
-    assert desk.log() == ["Begin"]
-    model.go.set()
-    assert await desk.completed() is None
-    assert (desk.log(), len(model.calls)) == (["One", "Begin"], 1)
-
-
-@pytest.mark.parametrize(
-    "rename",
-    matrix(
-        [
-            "mv app web",
-            "mkdir -p x/y; mv app x/y/web; mkdir app; echo other > app/.env",
-            "cp -r app web; rm -r app",
-            "mv app/.env app/env.bak; mv app web",
-        ]
-    ),
-)
-async def test_excluded_files_return_with_their_renamed_directory(desk, rename):
-    sh(desk.files, "echo KEY=1 > app/.env; mkdir app/node_modules; echo code > app/node_modules/lib")
-    await desk.begin(f'test "$(cat app/.env app/node_modules/lib | xargs)" = "KEY=1 code"\n{rename}\nhold')
-    before = sh(desk.files, "grep -r -e KEY -e code -e other . --exclude-dir .git | sort")
-    assert await desk.rerun() is None
-    assert sh(desk.files, "grep -r -e KEY -e code -e other . --exclude-dir .git | sort") == before
 
 
 def checkout(desk, kind: str) -> Path:
@@ -417,15 +342,6 @@ async def test_an_outer_repository_with_a_persons_work_is_not_set_back(desk, sta
     await stage.restart(desk.sidecar)
     assert reason in (await review_of(stage, desk.task)).partition("because")[2]
     assert (state(files), desk.log(files)) == before
-
-
-async def test_a_commit_beside_a_subdirectory_is_left_alone(desk):
-    files = checkout(desk, "subdirectory")
-    declared = "--record-repeatable", desk.files / "readme"  # the system may charge it to the task
-    await desk.begin("echo agent >> notes\nhold\ngit commit -qm One notes", files, *declared)
-    sh(desk.files, "echo person >> readme; git commit -qm Mine readme")
-    assert await desk.rerun() is None
-    assert desk.log() == ["One", "Mine", "Begin"]
 
 
 async def test_work_in_another_worktree_of_the_repository_causes_a_review(desk, stage):

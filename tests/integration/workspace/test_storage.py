@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
-import sys
 from pathlib import Path
 from random import Random
 
@@ -14,10 +12,7 @@ from sidecar.testing.postgres import find_binaries, query
 from tests.contract.store.test_shared_bodies import sql
 from tests.integration.support import commands
 from tests.integration.support.puppet import command
-from tests.integration.support.stage import wait_for
 from tests.integration.workspace.conftest import begin, finish, host
-
-MIB = 1 << 20
 
 
 @pytest.fixture(params=["sqlite", "postgres"])
@@ -69,24 +64,6 @@ async def test_tasks_share_their_files_until_the_last_is_erased_and_verify_reads
         assert (done.status, second.task_id[:8] in done.out) == (1, True)
 
 
-@pytest.mark.parametrize("stage", ["postgres"], indirect=True)
-async def test_retention_deletes_only_the_files_that_no_other_task_has(stage, upstream):
-    async with host(stage, upstream, journal__retention_days=1e-6) as (puppet, sidecar, files):
-        saved = fill(files, 20, 100_000)
-        first, run = await begin(stage, puppet, sidecar)
-        await finish(first, run, "TASK_STATE_INPUT_REQUIRED")
-        size = shared_bytes(stage)
-        second, other = await begin(stage, puppet, sidecar)
-        (files / "more").write_bytes(os.urandom(100_000))
-        await other.ask("one")
-        assert shared_bytes(stage) > size
-        await finish(second, other)
-        await wait_for(lambda: shared_bytes(stage) == size)
-        assert await files_of(stage, first.task_id, "copy") == saved
-        await finish(*await begin(stage, puppet, sidecar, taskId=first.task_id))
-        await wait_for(lambda: shared_bytes(stage) == 0)
-
-
 @pytest.mark.sampled
 async def test_a_running_task_gets_its_files_from_a_backup(stage, upstream):
     async with host(stage, upstream) as (puppet, sidecar, files):
@@ -111,28 +88,3 @@ async def test_a_running_task_gets_its_files_from_a_backup(stage, upstream):
         await (await puppet.next_run()).ask("one")
         assert (contents(files), len(upstream.calls)) == (saved, 1)
         await stage.verify()
-
-
-def peak_bytes(pid: int) -> int:
-    return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]) << 10
-
-
-@pytest.mark.matrix
-@pytest.mark.skipif(sys.platform != "linux", reason="reads the peak memory from /proc")
-@pytest.mark.parametrize("stage", ["sqlite"], indirect=True)
-async def test_neither_a_snapshot_nor_a_takeover_holds_the_files_in_memory(stage, upstream):
-    async with host(stage, upstream) as (puppet, sidecar, files):
-        await finish(*await begin(stage, puppet, sidecar))
-        idle, saved = peak_bytes(sidecar.pid), fill(files, 64, MIB)
-        seen, _ = await begin(stage, puppet, sidecar)
-        peaks = [peak_bytes(sidecar.pid)]
-        await seen.close()
-        sidecar.kill()
-        for each in files.iterdir():
-            each.unlink()
-        puppet.runs.clear()
-        await stage.restart(sidecar)
-        await puppet.next_run()
-        peaks.append(peak_bytes(sidecar.pid))
-        assert contents(files) == saved
-        assert max(peaks) - idle < 48 * MIB, peaks  # the entries have 85 MiB

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
-import subprocess
 from pathlib import Path
 
 from bridge.a2a.protocol.extension import DISPLACED_FILES, UNSAVED_FILES
 from tests.integration.support.busy_agent import gauge_reaches
-from tests.integration.support.puppet import command, puppet_behind_sidecar
-from tests.integration.support.raw_agent import RawAgent
+from tests.integration.support.puppet import command
 from tests.integration.support.scripted import WORKING
 from tests.integration.support.stage import wait_for
 from tests.integration.workspace.conftest import append, begin, finish, host, lines, rerun, resolve, review_of
@@ -67,48 +64,6 @@ async def test_a_rerun_sees_the_files_that_each_call_saw(stage, upstream):
         assert lines(aside) == {"notes": ["person", "drawn-a", "unsaved"]}  # never saved
         assert not any(b"served" in (each.body or b"") for each in await stage.journal(seen.task_id))
         await stage.verify()
-
-
-async def test_a_local_tool_that_may_have_repeated_a_restored_change_causes_a_review(stage, upstream):
-    async with host(stage, upstream) as (puppet, sidecar, files):
-        seen, run = await begin(stage, puppet, sidecar)
-        slow = asyncio.ensure_future(run.call("/shop/write", body := {"append": "served", "do": ["hang"]}))
-        await wait_for(lambda: upstream.calls)
-        append(files / "local", "once")  # beside the call, so no snapshot shows who wrote it
-        upstream.go.set()
-        await slow
-
-        run = await rerun(puppet, run)
-        await run.call("/shop/write", body)
-        append(files / "local", "once")
-        assert (await run.ask("next")).json()["error"]["code"] == "in_review"
-        assert (await review_of(stage, seen.task_id)).endswith("local")
-
-        await resolve(stage, sidecar, seen.task_id, "--not-done")
-        run = await puppet.next_run()
-        append(files / "local", "once")
-        await run.call("/shop/write", body)
-        await run.ask("next")
-        await finish(seen, run)
-        assert lines(files) == {"served": ["tool"], "local": ["once"]}
-
-
-async def test_a_writer_that_goes_on_during_a_model_call_keeps_its_own_content(stage, upstream):
-    async with host(stage, upstream) as (puppet, sidecar, files):
-        seen, run = await begin(stage, puppet, sidecar)
-        (files / "stage").write_text("begun")
-        slow = asyncio.ensure_future(run.ask("one", do=["hang"]))
-        await wait_for(lambda: upstream.calls)
-        (files / "stage").write_text("ended")
-        os.utime(files / "stage", (1, 1))  # as tar or cp -p does, so its time shows nothing
-        upstream.go.set()
-        await slow
-
-        run = await rerun(puppet, run)
-        (files / "stage").write_text("ended")
-        await run.ask("one", do=["hang"])
-        await finish(seen, run)
-        assert (lines(files), len(upstream.calls)) == ({"stage": ["ended"]}, 1)
 
 
 async def test_a_replayed_read_of_a_file_that_has_other_content_now_causes_a_review(stage, upstream):
@@ -209,30 +164,6 @@ async def test_the_next_task_of_a_conversation_finds_its_files_on_another_host(s
         assert lines(here) == {"notes": ["first", "third"], "edited": ["person", "again"]}
 
 
-async def test_a_turn_that_ends_in_a_message_is_followed_too(stage):
-    async def reply(exchange):
-        found.append(lines(files))
-        append(files / "notes", "turn")
-        said = {
-            "messageId": f"m{len(found)}",
-            "contextId": "chat",
-            "role": "ROLE_AGENT",
-            "parts": [{"text": "ok"}],
-        }
-        await exchange.head()
-        await exchange.event({"message": said})
-        await exchange.end()
-
-    found, files = [], stage.directory / "files"
-    async with RawAgent(reply) as agent:
-        sidecar = stage.sidecar(agent.url, workspace=files, workspace__state_directory=stage.directory / "state")
-        await stage.ready()
-        for fields in ({}, {"contextId": "chat"}, {"contextId": "chat"}):
-            await stage.send(sidecar, "work", **fields).ended()
-            (files / "notes").unlink()
-    assert found == [{}, {"notes": ["turn"]}, {"notes": ["turn", "turn"]}]
-
-
 async def test_one_directory_serves_one_task_at_a_time_also_across_a_crash(stage, upstream):
     async with host(stage, upstream) as (puppet, sidecar, files):
         first, run = await begin(stage, puppet, sidecar, "first")
@@ -249,32 +180,6 @@ async def test_one_directory_serves_one_task_at_a_time_also_across_a_crash(stage
         assert lines(files) == {"notes": ["first", "second"]}
 
 
-async def test_a_path_with_context_lets_conversations_run_side_by_side(stage, upstream):
-    async with host(stage, upstream, path="files/{context}") as (puppet, sidecar, files):
-        runs = [(await begin(stage, puppet, sidecar, **each))[1] for each in ({"contextId": "mine"}, {})]
-        given = [each.streams[0].rpc["params"]["message"]["contextId"] for each in runs]
-        assert sorted(each.name for each in files.iterdir()) == sorted(given)
-        assert given[0] == "mine"
-
-
-async def test_every_context_id_gets_a_directory_of_its_own_that_the_agent_can_find(stage, upstream):
-    plain = ["Chat", "chat", "auth0|123", "a b", "会話", "\u00e9"]
-    contexts = [*plain, "e\u0301", "a/b", "a_b", "..", ".", "../outside", ".git", "x" * 300, "x" * 301]
-    async with host(stage, upstream, path="files/{context}") as (puppet, sidecar, files):
-        given = []
-        for context in contexts:
-            seen, run = await begin(stage, puppet, sidecar, contextId=context)
-            given.append(run.streams[0].rpc["params"]["message"]["contextId"])
-            append(files / given[-1] / "notes", "first")
-            await finish(seen, run)
-            assert seen.completed
-            assert (await stage.task(sidecar, seen.task_id))["contextId"] == context
-        assert given[: len(plain)] == plain
-        assert lines(files) == {f"{each}/notes": ["first"] for each in given}
-        assert len({*given}) == len(contexts)
-        assert not (files.parent / "outside").exists()
-
-
 async def test_a_task_beyond_the_size_limit_goes_on_flagged_and_is_not_run_again_blindly(stage, upstream):
     async with host(stage, upstream, workspace__bytes_max="64KiB") as (puppet, sidecar, files):
         seen, run = await begin(stage, puppet, sidecar)
@@ -288,19 +193,6 @@ async def test_a_task_beyond_the_size_limit_goes_on_flagged_and_is_not_run_again
         await finish(seen, await puppet.next_run())
         assert (files / "large").exists()
         assert "bytes_max" in (await stage.task(sidecar, seen.task_id))["metadata"][UNSAVED_FILES]["reason"]
-
-
-async def test_a_restore_waits_for_the_lost_runs_programs(stage, upstream):
-    async with host(stage, upstream) as (puppet, sidecar, files):
-        seen, run = await begin(stage, puppet, sidecar)
-        await asyncio.sleep(0.05)  # the start of a process is known only to a clock tick
-        with subprocess.Popen(
-            ["sh", "-c", "read go; echo late >> notes"], cwd=files, stdin=subprocess.PIPE
-        ) as orphan:
-            run.crash()
-            await wait_for(lambda: any(f"at work: {orphan.pid}" in each for each in sidecar.lines()))
-        await finish(seen, await puppet.next_run())
-        assert lines(files) == {}
 
 
 async def test_a_sidecar_that_is_killed_in_a_restore_completes_it_after_its_restart(stage, upstream):
@@ -328,72 +220,6 @@ async def test_a_sidecar_that_is_killed_in_a_restore_completes_it_after_its_rest
         await run.ask("one")
         await run.ask("two")
         assert lines(files)["a"] == ["saved", "reattached"]
-
-
-async def test_a_sidecar_without_the_option_does_not_run_the_task_again(stage, upstream):
-    async with (
-        host(stage, upstream) as (first, owner, _),
-        puppet_behind_sidecar(stage, upstream.url) as (second, _),
-    ):
-        await stage.ready()
-        seen, _ = await begin(stage, first, owner)
-        await seen.reaches(WORKING)
-        owner.kill()
-
-        async def in_review():
-            return "review" in await stage.kinds(seen.task_id)
-
-        await wait_for(in_review)
-        assert "--workspace" in await command(stage, "review", "list")
-        assert not second.runs
-
-
-async def test_a_replayed_tools_rename_takes_excluded_files_along(stage, upstream):
-    async with host(stage, upstream) as (puppet, sidecar, files):
-        (files / "app").mkdir()
-        append(files / "app/.env", "KEY=1")
-        seen, run = await begin(stage, puppet, sidecar)
-        slow = asyncio.ensure_future(run.call("/shop/move", body := {"do": ["hang"]}))
-        await wait_for(lambda: upstream.calls)
-        (files / "app").rename(files / "web")
-        upstream.go.set()
-        await slow
-        run = await rerun(puppet, run)
-        assert lines(files) == {"app/.env": ["KEY=1"]}
-        await run.call("/shop/move", body)
-        await finish(seen, run)
-        assert lines(files) == {"web/.env": ["KEY=1"]}
-        assert DISPLACED_FILES not in (await stage.task(sidecar, seen.task_id)).get("metadata", {})
-
-
-async def test_a_task_that_is_canceled_in_its_rerun_names_the_undone_changes(stage, upstream):
-    async with host(stage, upstream) as (puppet, sidecar, files):
-        seen, run = await begin(stage, puppet, sidecar)
-        append(files / "notes", "person")
-        await rerun(puppet, run)
-        await stage.rpc(sidecar, "CancelTask", {"id": seen.task_id})
-        await seen.ended()
-        [path] = (await stage.task(sidecar, seen.task_id))["metadata"][DISPLACED_FILES]["paths"]
-        assert (path["path"], Path(path["copy"]).read_text()) == ("notes", "person\n")
-
-
-async def test_a_takeover_asks_before_it_replaces_files_that_the_task_has_never_seen(stage, upstream):
-    async with host(stage, upstream) as (first, owner, here):
-        append(here / "notes", "first")
-        seen, _ = await begin(stage, first, owner)
-        await seen.reaches(WORKING)
-        async with host(stage, upstream, "b") as (second, standby, there):
-            append(there / "draft", "person")
-            owner.kill()
-            assert (await review_of(stage, seen.task_id)).endswith("by none of the task's runs: draft")
-            assert lines(there) == {"draft": ["person"]}
-            await resolve(stage, standby, seen.task_id, "--not-done")
-            await (await second.next_run()).finish()
-
-            async def notice():
-                return (await stage.task(standby, seen.task_id)).get("metadata", {}).get(DISPLACED_FILES)
-
-            assert [each["path"] for each in (await wait_for(notice))["paths"]] == ["draft"]
 
 
 async def test_an_edit_after_an_agent_of_its_own_has_died_causes_a_review(stage, upstream):

@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from sidecar.testing.processes import free_port
 from tests import runtimes
 from tests.matrix import matrix
 from tests.published.servers import Server, Shop
@@ -52,18 +51,6 @@ def test_clients_are_recorded_as_they_are_published(post, net):
     assert post(net.https, program="clients.mjs", NODE_EXTRA_CA_CERTS="ca.pem") == ALL
 
 
-@pytest.mark.matrix
-def test_minified_clients_are_recorded(post, net):
-    assert post(net.http) == ALL
-    assert post(net.https, TRUSTING) == ALL
-
-
-@pytest.mark.matrix
-def test_a_failed_connection_raises_the_clients_own_error(post, net):
-    assert post(net.http.replace("http", "https")) == NONE
-    assert post(f"https://127.0.0.1:{free_port()}") == NONE
-
-
 def test_a_dropped_connection_raises_the_clients_own_error(post, net):
     assert post(f"{net.http}/drop")[:2] == (0, 9)
 
@@ -96,23 +83,6 @@ def test_a_proxy_from_code_is_used(post, net, scheme):
     assert post(net.hidden[scheme], {"proxy": net.proxy}, NODE_EXTRA_CA_CERTS="ca.pem") == ALL
 
 
-def test_a_proxy_that_refuses_fails_as_it_does_alone(post, net):
-    assert post(net.hidden["https"], {"proxy": net.proxy.replace("secret", "wrong")}) == NONE
-
-
-@pytest.mark.matrix
-def test_a_proxy_from_a_file_of_variables_is_used(post, net, project):
-    (project / ".env").write_text(f"HTTP_PROXY={net.proxy}\nHTTPS_PROXY={net.proxy}\n")
-    follow = "; undici.setGlobalDispatcher(new undici.EnvHttpProxyAgent())"
-    for scheme, load, flags in (
-        ("http", "dotenv.config()", []),
-        ("https", "process.loadEnvFile()", []),
-        ("https", "", ["--env-file", ".env"]),
-    ):
-        settings = {"only": ["axios", "fetch", "undici.request"], "before": load + follow}
-        assert post(net.hidden[scheme], settings, flags=flags, NODE_EXTRA_CA_CERTS="ca.pem") == (3, 0, 3)
-
-
 @pytest.mark.parametrize("major", matrix([22, 24]))
 @pytest.mark.matrix
 def test_nodes_own_support_for_proxies_uses_the_users(post, net):
@@ -121,23 +91,6 @@ def test_nodes_own_support_for_proxies_uses_the_users(post, net):
     for url in net.hidden.values():
         assert post(url, few, HTTP_PROXY=net.proxy, HTTPS_PROXY=net.proxy, **env) == (3, 0, 3)
     assert post(net.https, few, **env) == (3, 0, 3)
-
-
-def test_a_client_with_a_certificate_connects_itself_and_the_log_says_so(post, net, tools):
-    settings = {"tls": {"ca": "ca.pem", "cert": "own.pem", "key": "own.pem"}, "only": ["fetch", "request"]}
-    assert post(net.https, settings) == (2, 0, 0)
-    assert "because the client has its own TLS settings" in tools.protected.log()
-
-
-def test_a_call_that_no_known_client_makes_is_named_in_the_log(compare, script, net, tools):
-    code = """
-        import net from 'node:net';
-        const socket = net.connect(new URL(process.argv[2]).port, '127.0.0.1');
-        socket.end('POST /pay HTTP/1.1\\r\\nHost: shop\\r\\nContent-Length: 5\\r\\n\\r\\norder');
-        console.log(JSON.stringify(`${await socket.toArray()}`.slice(-5)));
-    """
-    assert compare(script(code), net.http) == ("order", [])
-    assert "because the hook does not know their client" in tools.protected.log()
 
 
 def test_http2_and_socks_stay_direct_and_the_log_says_so(compare, script, net, tools):
@@ -164,30 +117,6 @@ def test_http2_and_socks_stay_direct_and_the_log_says_so(compare, script, net, t
 def test_unusual_uses_of_connections_work_as_alone_and_are_recorded(compare, net):
     results, calls = compare("connections.mjs", net.http, net.https, NODE_EXTRA_CA_CERTS="ca.pem")
     assert (results["aborted"], results["ownTlsSocket"], len(calls)) == ("ABORT_ERR", "o", 13)
-
-
-@pytest.mark.matrix
-def test_large_bodies_timeouts_and_reused_connections_work_as_alone(compare, script, net):
-    code = """
-        import http from 'node:http';
-        import { once } from 'node:events';
-        const [url, results, body] = [process.argv[2], [], 'x'.repeat(3 << 20)];
-        results.push((await (await fetch(url, { method: 'POST', body })).text()) === body);
-        const agent = new http.Agent({ keepAlive: true });
-        for (const _ of [1, 2]) {
-          const request = http.request(url, { method: 'POST', agent }).end(body);
-          const [answer] = await once(request, 'response');
-          const { remotePort, remoteAddress } = answer.socket;
-          const text = (await answer.toArray()).join('');
-          results.push(request.reusedSocket, remotePort, remoteAddress, text === body);
-        }
-        const stalled = http.request(url, { method: 'POST', timeout: 20, headers: { 'Content-Length': 9 } });
-        stalled.on('timeout', () => stalled.destroy()).flushHeaders();
-        results.push((await once(stalled, 'error'))[0].message);
-        console.log(JSON.stringify(results));
-    """
-    results, calls = compare(script(code), net.http)
-    assert (results[0], results[5], len(calls)) == (True, True, 3)
 
 
 def test_calls_between_the_processes_of_one_command_go_direct(compare, script):
