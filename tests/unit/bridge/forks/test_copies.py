@@ -12,7 +12,7 @@ from bridge.forks.copies import Copy, Original
 from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
-from bridge.steps.playback import Playback
+from bridge.steps.history import History as Playback
 from tests.unit.bridge.support.journals import journal
 
 IDS = {"taskId": "fork", "contextId": "context"}

@@ -16,8 +16,9 @@ from bridge.calls.stored.ledger import (
 from bridge.errors import FormatNewer
 from bridge.journal import Kind
 from bridge.lifecycle.handoff import Handoff
-from bridge.steps.playback import Delivery, Outcome, Playback, Recording
-from bridge.steps.records import PATHS_MAX
+from bridge.steps.history import History as Playback
+from bridge.steps.model import Delivery, Outcome
+from bridge.steps.records import PATHS_MAX, Recording
 from tests.unit.bridge.support.journals import TASK, journal
 
 

@@ -2,7 +2,15 @@
 
 import pytest
 
+from bridge.calls.identity.keys import CallContext, CallRules, describe
+from bridge.calls.stored.ledger import CallLedger
+from bridge.entries import parse_entry
+from bridge.journal import Draft, Kind
 from bridge.step_kinds import kind_of_entry
+from bridge.steps.history import History
+from bridge.steps.kinds import mail
+from bridge.steps.kinds.catalog import rules_of
+from bridge.steps.records import Recording
 
 
 @pytest.mark.parametrize(
@@ -19,3 +27,20 @@ from bridge.step_kinds import kind_of_entry
 )
 def test_a_kind_is_derived_only_if_none_is_stored(body, kind):
     assert kind_of_entry(body) == kind
+
+
+def test_the_kind_reaches_the_recording_and_the_review():
+    call = mail.identify("mail:25", {"name": "mail", "body": "{}", "fresh": ""}, CallRules(), CallContext())
+    intent, ledger = History(1).intent("t", 1, rules_of(call).describe(call), "", None), CallLedger()
+    ledger.apply(intent)
+    assert intent["kind"] == Recording.of(intent).kind == ledger.review()["effects"][0]["kind"] == "mail"
+
+
+@pytest.mark.parametrize(("body", "rule"), [(b'{"resourceSpans": []}', "telemetry"), (b"{}", "")])
+def test_a_call_names_the_rule_that_keeps_it_out_of_the_journal(body, rule):
+    assert describe("host", "POST", "/", {}, body, rules=CallRules()).exemption == rule
+
+
+def test_an_intent_without_a_kind_gets_one_when_it_is_read():
+    stored = b'{"phase":"intent","call":3,"label":"POST ai/v1","target":"ai","api":"anthropic"}'
+    assert parse_entry(Draft(Kind.CALL, stored))["kind"] == "model"
