@@ -16,8 +16,6 @@ from bridge.jsontext import Json, object_at
 
 RESULT_MEMBERS: Final = ("functionResponse", "function_response", "toolResult")
 """The members in which Gemini and Bedrock wrap a tool's result. For other providers, see ``is_tool_result``."""
-OUTPUT_MEMBERS: Final = ("content", "output", "response")
-"""The members of a result that hold the tool's output."""
 ID_MEMBERS: Final = ("call_id", "tool_call_id", "tool_use_id", "toolUseId", "id")
 """The members that pair a tool call with its result. The keys of stored calls depend on these three lists."""
 

@@ -1,12 +1,4 @@
-"""The store's tables and indexes. ``creation`` has their SQL, and the server-side functions.
-
-Design notes:
-
-* The database is the only voter, so every stored entry is committed.
-* ``entries`` is insert-only. An event changes no indexed column of ``handoffs``, so that update stays on its page.
-* Lists are indexed by digests, because a caller's name or a context id may be longer than an index key.
-* Sweeps, retention and ListTasks' total use partial indexes and counters, so finished tasks do not slow them.
-"""
+"""The columns of the tables that statements are built on. ``creation`` has the SQL of the whole schema."""
 
 from __future__ import annotations
 
@@ -18,16 +10,12 @@ from sqlalchemy import (
     BigInteger,
     Boolean,
     Column,
-    DateTime,
     Identity,
-    Index,
-    Integer,
     LargeBinary,
     MetaData,
     SmallInteger,
     Table,
     Text,
-    text,
 )
 
 from sidecar.store.postgres.statements import SCHEMA, escape
@@ -63,8 +51,6 @@ handoffs = Table(
     Column("granted_session", Text),
     Column("ended_ms", BigInteger),  # set while retention has something left to delete
     Column("lost", Boolean, nullable=False, server_default="false"),  # a failover lost acknowledged entries
-    Index("handoffs_open", "phase", postgresql_where=text("phase < 2")),
-    Index("handoffs_ended", "worker", "ended_ms", postgresql_where=text("ended_ms IS NOT NULL")),
 )
 
 entries = Table(
@@ -88,13 +74,8 @@ tasks = Table(
     *_required_columns(Boolean, "listed"),
     Column("reported", BigInteger, nullable=False, server_default="0"),  # the status_at that was reported as idle
     Column("finished", LargeBinary),
-    Index("tasks_by_caller", "caller", "status_at", "task", postgresql_where=text("listed")),
-    Index("tasks_by_state", "caller", "task_state", "status_at", "task", postgresql_where=text("listed")),
-    Index("tasks_by_context", "context", "status_at", "task", postgresql_where=text("listed")),
-    Index("tasks_idling", "status_at", postgresql_where=text(IDLING)),
 )
 
-# A trigger counts the listed tasks. One total may be spread over several rows, so that writers never wait.
 totals = Table(
     "totals",
     metadata,
@@ -102,7 +83,6 @@ totals = Table(
     *_required_columns(LargeBinary, "caller"),
     *_required_columns(Text, "task_state"),
     *_required_columns(BigInteger, "tasks"),
-    Index("totals_by_caller", "caller", "task_state"),
 )
 
 keys = Table(
@@ -121,45 +101,10 @@ inbox = Table(
     *_required_columns(NAME, "task"),
     *_required_columns(Text, "kind"),
     *_required_columns(LargeBinary, "body"),
-    Index("inbox_by_task", "task"),
 )
 
 kept = Table(
     "kept", metadata, Column("key", LargeBinary, primary_key=True), *_required_columns(Text, "name value")
-)
-
-sessions = Table(
-    "sessions",
-    metadata,
-    Column("session", NAME, primary_key=True),
-    *_required_columns(NAME, "name"),
-    *_required_columns(Text, "group_name role url"),
-    *_required_columns(BigInteger, "boot lease_ms capacity"),
-    *_required_columns(Boolean, "ready draining released"),
-    *_required_columns(DateTime(timezone=True), "renewed"),
-)
-
-# The target of trial writes.
-probes = Table("probes", metadata, Column("slot", Integer, primary_key=True, autoincrement=False))
-
-# The first renewal since the server came up. Crash recovery and promotion empty an unlogged table, and any other
-# restart changes ``started``.
-uptime = Table(
-    "uptime",
-    metadata,
-    Column("started", DateTime(timezone=True), primary_key=True),
-    *_required_columns(DateTime(timezone=True), "since"),
-    prefixes=["UNLOGGED"],
-)
-
-# The channels to notify of a task's commits.
-followers = Table(
-    "followers",
-    metadata,
-    Column("task", NAME, primary_key=True),
-    Column("channel", NAME, primary_key=True),
-    *_required_columns(DateTime(timezone=True), "until"),
-    prefixes=["UNLOGGED"],
 )
 
 

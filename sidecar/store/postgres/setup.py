@@ -9,8 +9,7 @@ import psycopg
 from sidecar.errors import SchemaNewer, StoreError, StoreReadOnly, StoreUnavailable
 from sidecar.store.postgres import encryption, queue, shared
 from sidecar.store.postgres.connection import GRANT, Database, connect, translate
-from sidecar.store.postgres.creation import REVISION, script
-from sidecar.store.postgres.schema import metadata
+from sidecar.store.postgres.creation import REVISION, TABLES, script
 from sidecar.store.postgres.statements import SCHEMA, Statement
 from sidecar.store.sealing import REVISION_ENDS
 
@@ -90,8 +89,7 @@ def prepare(database: Database) -> str:
         raise StoreError(message, "run dhp-sidecar migrate as the schema's owner, which repairs it")
     with suppress(StoreError):  # only a sidecar with a limit needs the queue, and that one says so
         add_tables(database)
-    tables = [table.name for table in metadata.tables.values()]
-    if lacking := database.run(_MISSING_PRIVILEGES, schema=database.url.schema, tables=tables):
+    if lacking := database.run(_MISSING_PRIVILEGES, schema=database.url.schema, tables=[*TABLES]):
         table = lacking[0][1]
         privileges = ", ".join(privilege for privilege, name in lacking if name == table)
         message = f"permission denied: the user lacks the privilege {privileges} on table {table}"
@@ -105,7 +103,7 @@ def create(database: Database) -> bool:
     url = database.url
     if revision(database, writing=True):
         present = {name for (name,) in database.run(_TABLES, schema=url.schema)}
-        if missing := sorted({table.name for table in metadata.tables.values()} - present):
+        if missing := sorted({*TABLES} - present):
             hint = "restore the whole schema from a backup, or name a new one with ?schema=NAME"
             raise StoreError(f"{url}: the schema {url.schema} lacks the table {missing[0]}", hint)
         return False
