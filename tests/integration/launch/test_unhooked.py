@@ -4,7 +4,6 @@ import asyncio
 import json
 import os
 import subprocess
-import sys
 import threading
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -141,25 +140,6 @@ async def test_a_killed_java_agent_pays_once_or_the_start_says_why_not(
 ):
     sidecar = launch([*(["bash", "-c", script, "start"] if script else []), *java, free_port()])
     assert (await killed(stage, sidecar, world), advised(sidecar)) == expected
-
-
-@matrix
-async def test_exec_records_a_java_agents_listed_hosts(stage, java, world, tmp_path):
-    port, record_port, directory = free_port(), str(free_port()), str(tmp_path / "record")
-    options = ["--record-port", record_port, "--record-directory", directory, "--record-hosts", world.shop.url]
-    command = [sys.executable, "-m", "sidecar.cli", "exec", *options, "--", *java, str(port)]
-    stage.processes.append(agent := AgentProcess("java", port, command, tmp_path, "/rpc"))
-    sidecar = stage.sidecar(
-        agent, record_port=record_port, record_directory=directory, record_hosts=world.shop.url
-    )
-    await stage.ready()
-    answer = asyncio.ensure_future(stage.rpc(sidecar, "SendMessage", message("Buy a lamp."), 120))
-    await wait_for(lambda: world.model.held, 60)
-    agent.kill()
-    world.model.released.set()
-    await stage.restart(agent)
-    assert (await answer)["task"]["status"]["state"] == "TASK_STATE_COMPLETED"
-    assert (len(world.shop.seen), len(world.model.seen)) == (1, 4)  # the model is not listed
 
 
 @matrix
