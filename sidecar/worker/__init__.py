@@ -45,9 +45,9 @@ if TYPE_CHECKING:
     from sidecar.worker.adapters import HttpEffect as HttpEffect
     from sidecar.worker.adapters import SqlEffect as SqlEffect
     from sidecar.worker.agents.agent_approval import Approvals as Approvals
-    from sidecar.worker.agents.card import declare_durable as declare_durable
     from sidecar.worker.agents.decorator import recorded as recorded
     from sidecar.worker.agents.durable import DurableRun as DurableRun
+    from sidecar.worker.agents.durable import declare_durable as declare_durable
     from sidecar.worker.agents.durable import durable_run as durable_run
     from sidecar.worker.errors import ApprovalRequired as ApprovalRequired
     from sidecar.worker.errors import BudgetExceeded as BudgetExceeded
@@ -80,10 +80,10 @@ if TYPE_CHECKING:
     from sidecar.worker.net import DHPConfig as DHPConfig
     from sidecar.worker.net import NetShipper as NetShipper
     from sidecar.worker.net import TransportServer as TransportServer
-    from sidecar.worker.runner import Runner3 as Runner3
     from sidecar.worker.storage.store import Store as Store
     from sidecar.worker.storage.voter import StoreBackend as StoreBackend
     from sidecar.worker.storage.voter import Voter as Voter
+    from sidecar.worker.transport import Runner3 as Runner3
     from sidecar.worker.transport import transport_ingest as transport_ingest
     from sidecar.worker.transport import transport_ship_checkpoint as transport_ship_checkpoint
     from sidecar.worker.transport import transport_ship_envelope as transport_ship_envelope
@@ -95,11 +95,10 @@ _HOMES = {
     ),
     "sidecar.worker.adapters": ("Adapter", "FileEffect", "HttpEffect", "SqlEffect"),
     "sidecar.worker.handoffs.approval": ("approve", "deny"),
-    "sidecar.worker.agents.card": ("declare_durable",),
     "sidecar.worker.agents.agent_approval": ("Approvals",),
     "sidecar.worker.handoffs.context": ("TaskContext",),
     "sidecar.worker.agents.decorator": ("recorded",),
-    "sidecar.worker.agents.durable": ("DurableRun", "durable_run"),
+    "sidecar.worker.agents.durable": ("DurableRun", "declare_durable", "durable_run"),
     "sidecar.worker.ledger": ("NOT_DONE", "NoReceipt", "RunInfo", "UnknownOutcome"),
     "sidecar.worker.handoffs.transfer": ("receive", "resume"),
     "sidecar.worker.handoffs.claims": ("claim", "recover"),
@@ -111,8 +110,9 @@ _HOMES = {
         "OwnershipError", "OwnershipLost", "StateError", "TamperError", "TransportError", "ValidationError",
     ),
     "sidecar.worker.net": ("DHPConfig", "NetShipper", "TransportServer"),
-    "sidecar.worker.runner": ("Runner3",),
-    "sidecar.worker.transport": ("transport_ingest", "transport_ship_checkpoint", "transport_ship_envelope"),
+    "sidecar.worker.transport": (
+        "Runner3", "transport_ingest", "transport_ship_checkpoint", "transport_ship_envelope",
+    ),
     "sidecar.worker.handoffs.intents": ("dispatch",),
 }  # fmt: skip
 if not TYPE_CHECKING:  # a type checker cannot evaluate this, and takes the names from the imports above

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import secrets
 from pathlib import Path
 from typing import Any, TypedDict
 
@@ -15,14 +16,42 @@ from sidecar.errors import BadInput, TamperError, TransportError
 from sidecar.transport import logs, settings
 from sidecar.transport.settings import DHPConfig
 from sidecar.worker import validation
+from sidecar.worker.handoffs.claims import claim, recover
+from sidecar.worker.handoffs.context import TaskContext
 from sidecar.worker.handoffs.contract import check_schema
+from sidecar.worker.handoffs.queries import last_checkpoint
 from sidecar.worker.handoffs.transfer import import_entries
-from sidecar.worker.runner import Runner3
 from sidecar.worker.storage.store import Store, check_store
 
 log = logging.getLogger(__name__)
 
 FilePath = str | os.PathLike[str]
+
+
+class Runner3:
+    """dhp-protocol's pair of a store and a worker's id, which calls the worker API and may be passed to ingest.
+
+    Args:
+        root: the store to open, unless ``store`` is given.
+        runner_id: the worker id; by default a random one.
+        store: an open store.
+    """
+
+    def __init__(self, root: str | Path, runner_id: str | None = None, store: Store | None = None) -> None:
+        self.store = store or Store(root)
+        self.runner_id = runner_id or f"worker-{secrets.token_hex(4)}"
+
+    def claim(self, hid: str) -> TaskContext:
+        """See ``claim``."""
+        return claim(self.store, hid, self.runner_id)
+
+    def recover(self, hid: str) -> TaskContext:
+        """See ``recover``."""
+        return recover(self.store, hid, self.runner_id)
+
+    def last_checkpoint(self, hid: str) -> Any:
+        """See ``last_checkpoint``."""
+        return last_checkpoint(self.store, hid)
 
 
 class Ingested(TypedDict):

@@ -17,7 +17,6 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from bridge.calls.services import aws
 from bridge.calls.services.data_files import data_file
-from bridge.calls.services.graphql import only_queries
 from bridge.incremental import mapped
 from bridge.jsontext import object_at, objects_in
 
@@ -384,3 +383,44 @@ def _is_harmless(tool: object) -> bool:
             return "name" in kinds or kinds <= _HARMLESS_TOOL_MEMBERS
         case kind:
             return _is(_HARMLESS_TOOLS, kind)
+
+
+# The lexical grammar of the GraphQL specification, section 2.1. Any other character is a token of its own.
+_GRAPHQL_TOKEN = re.compile(
+    r"(?P<ignored>[ \t\r\n,\ufeff]++|#[^\r\n]*+)"
+    r'|(?P<string>"""(?:\\"""|(?!""").)*+"""|"(?!"")(?:[^"\\\r\n]|\\[^\r\n])*+")'
+    r"|(?P<word>[_A-Za-z][_0-9A-Za-z]*+|-?[0-9][0-9.eE+-]*+|\.\.\.|[!$:=@\[\]])"
+    r"|.",
+    re.DOTALL,
+)
+_CLOSING: Final = {"{": "}", "(": ")"}
+_DEPTH_MAX: Final = 100
+
+
+def only_queries(document: str) -> bool:
+    """Returns whether a text is a GraphQL document with at least one query, and otherwise only fragments.
+
+    A member named ``query`` may also hold a mutation, or other text such as SQL or JSON.
+    """
+    closers: list[str] = []
+    definition, queries = "", 0
+    for token in _GRAPHQL_TOKEN.finditer(document):
+        text = token[0]
+        if token.lastgroup == "ignored":
+            continue
+        if not definition:
+            if text not in ("query", "fragment", "{"):
+                return False
+            definition = text
+        if text in _CLOSING:
+            closers.append(_CLOSING[text])
+        elif closers and text == closers[-1]:
+            closers.pop()
+            if text == "}" and not closers:
+                queries += definition != "fragment"
+                definition = ""
+        elif token.lastgroup is None or (text == "mutation" and not closers):
+            return False
+        if len(closers) > _DEPTH_MAX or (token.lastgroup == "string" and ")" not in closers):
+            return False  # a string stands only in arguments
+    return queries > 0 and not definition

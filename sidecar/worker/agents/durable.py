@@ -17,6 +17,8 @@ from a2a.server.agent_execution import RequestContext
 from a2a.server.events import EventQueue
 from a2a.server.tasks import TaskUpdater
 from a2a.types import (
+    AgentCard,
+    AgentExtension,
     Artifact,
     Message,
     Part,
@@ -28,7 +30,7 @@ from a2a.types import (
 )
 from google.protobuf import json_format
 
-from bridge.a2a.protocol.extension import CARRIER, CHECKPOINT, CONTINUES, EFFECT, RUN
+from bridge.a2a.protocol.extension import CARRIER, CHECKPOINT, CONTINUES, EFFECT, RUN, URI
 from sidecar.worker import validation
 from sidecar.worker.ledger import DONE, INTENDED, NOT_DONE, UNKNOWN, Receipts, RunInfo, UnknownOutcome, to_wire
 
@@ -298,3 +300,24 @@ async def _head_start() -> None:
     await asyncio.sleep(INTENT_LEAD_S)
     for _ in range(INTENT_TURNS):
         await asyncio.sleep(0)
+
+
+def declare_durable(card: AgentCard) -> AgentCard:
+    """Adds the durability extension to a card, unless it is already there.
+
+    A sidecar sends resume data only to agents that declare it. Any other agent is silently run from the start
+    after a takeover.
+
+    Args:
+        card: the agent's card, modified in place.
+
+    Returns:
+        The same card, so that this call can wrap the card's constructor.
+    """
+    if all(extension.uri != URI for extension in card.capabilities.extensions):
+        card.capabilities.extensions.append(
+            AgentExtension(
+                uri=URI, description="Continues from its last checkpoint after a takeover.", required=False
+            )
+        )
+    return card

@@ -4,8 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bridge.calls.services.apis import ENDPOINTS, Api, classify, is_model_path
-from bridge.calls.services.graphql import only_queries
+from bridge.calls.services.apis import ENDPOINTS, Api, classify, is_model_path, only_queries
 
 MCP = {"mcp-protocol-version": "2025-11-25"}
 CHAT = {"model": "m", "messages": []}
