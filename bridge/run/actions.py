@@ -83,8 +83,8 @@ class Subscribe(Operation):
 class ReadStream(Operation):
     """Appends the stream's next events. Replies ``Events``, ``TurnEnding``, ``StreamEnded`` or an outcome.
 
-    The outcomes are ``Ended``, ``QuestionRepeated``, ``Continued``, ``EffectUnknown``, ``Misdirected`` and
-    ``ReplayMissed``. Each ends the stream.
+    The outcomes are ``Ended``, ``QuestionRepeated``, ``Continued``, ``EffectUnknown`` and ``Misdirected``.
+    Each ends the stream.
     """
 
 
@@ -338,13 +338,6 @@ class Detach(Action):
 @dataclass(frozen=True, slots=True)
 class Abandon(Action):
     """Gives up the journal. Nothing more is written to it."""
-
-
-@dataclass(frozen=True, slots=True)
-class UseTranscript(Action):
-    """Makes the next ``Restore`` use a transcript, because a replay has failed at this call."""
-
-    call: str
 
 
 @dataclass(frozen=True, slots=True)

@@ -232,13 +232,6 @@ class Misdirected(Input):
     task: str
 
 
-@dataclass(frozen=True, slots=True)
-class ReplayMissed(Input):
-    """While repeating an earlier turn, the run made a call that has no recording."""
-
-    call: str
-
-
 class ReadError(StrEnum):
     """The reasons why the agent's Task cannot be read."""
 

@@ -85,7 +85,7 @@ def _row(
 
 
 _READING = "STREAMING FINISHING ASKED REATTACHING"
-_DETOURS = (on.QuestionRepeated, on.Continued, on.ReplayMissed)
+_DETOURS = (on.QuestionRepeated, on.Continued)
 _STREAM_STOPS = (on.StreamEnded, *_DETOURS)
 _EXITS = "RELEASING PREPARING REVIEW SUSPENDED IDLE"
 
@@ -116,7 +116,6 @@ TABLE: Final = (
     _row("CLOSING", on.InDoubt, to.in_doubt, "REVIEW"),
     _row("CANCELLING", on.InDoubt, to.overrule_doubt),
     _row("STREAMING FINISHING GIVING_UP CANCELLING", on.Misdirected, to.misdirected, "ENDING"),
-    _row("STREAMING", on.ReplayMissed, to.replay_missed, "PREPARING REVIEW"),
     # Messages and answers.
     _row("ACTIVE GIVING_UP", on.Message, to.message),
     _row("OWNED", on.TurnClosing, to.turn_closing),
@@ -127,7 +126,7 @@ TABLE: Final = (
     _row("STREAMING ASKED", on.Answer, to.early_answer, "ASKED"),
     _row("ACTIVE GIVING_UP -STREAMING -ASKED", on.Answer, to.early_answer),
     _row("ASKED", (on.CloseTimeout, on.Stalled, on.AgentHung), to.close_stream),
-    _row("ASKED", (on.StreamEnded, on.ReplayMissed), to.question_closed, "SUSPENDED COMMITTING"),
+    _row("ASKED", on.StreamEnded, to.question_closed, "SUSPENDED COMMITTING"),
     # A stream that ends before its turn.
     _row(
         "STREAMING", on.StreamEnded, to.stream_ended,

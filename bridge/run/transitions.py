@@ -375,12 +375,6 @@ def misdirected(run: Run, reply: on.Misdirected, _: Facts) -> Step:
     return run._replace(phase=RunPhase.ENDING, streaming=False), [do.Redirect(reply.task)]
 
 
-def replay_missed(run: Run, reply: on.ReplayMissed, facts: Facts) -> Step:
-    """Cancels the run, and begins another with a transcript. A replay has no call in flight to wait for."""
-    fall_back = [do.CancelRun(), do.Detach(alive=True), do.UseTranscript(reply.call)]
-    return _after(fall_back, _rerun(run, Request(RequestKind.RESUME), facts))
-
-
 # --- Messages and answers. ---------------------------------------------------------------------------------------
 
 

@@ -211,16 +211,12 @@ class QueueOptions:
 class ConversationOptions:
     """Options for restoring a conversation at an agent process that has not seen its earlier turns."""
 
-    restore: Literal["auto", "none", "transcript", "replay"] = option(
+    restore: Literal["auto", "none", "replay"] = option(
         "auto",
         "how a restarted agent gets the earlier turns. none: it does not, and the task is flagged; auto: under "
-        "run -- or --attach, by a replay if that repeats no effect; transcript: as text before the message; "
-        "replay: by a replay, or else a transcript",
+        "run -- or --attach, by a replay if that repeats no effect; replay: likewise, but also for a fork, and "
+        "for an agent that the sidecar does not start",
         flag="--conversation-restore"
-    )
-    transcript_bytes_max: int = option(
-        64 << 10, "largest transcript; the oldest turns are left out first", unit="bytes", at_least=1024,
-        less="the agent remembers less", more="longer prompts, which may exceed the model's context"
     )
     replay_timeout_s: float = option(
         60, "how long one earlier turn may take to run again before its replay fails", unit="s",

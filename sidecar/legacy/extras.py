@@ -33,8 +33,7 @@ def restore(request: Json, params: Json) -> None:
     request["message"] |= _unknown(object_at(extras, "message"), old.Message)
     if configuration := _unknown(object_at(extras, "configuration"), old.MessageSendConfiguration):
         request["configuration"] = request.get("configuration", {}) | configuration
-    # From the end, because a transcript may have been put in front.
-    for part, more in zip(request["message"]["parts"][::-1], objects_in(extras.get("parts"))[::-1], strict=False):
+    for part, more in zip(request["message"]["parts"], objects_in(extras.get("parts")), strict=False):
         part.update(_unknown(more, _PARTS[part["kind"]]))
 
 

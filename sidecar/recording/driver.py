@@ -68,7 +68,7 @@ class StepDriver:
     def facts(self) -> on.Facts:
         """The run as it is now."""
         run, options, ledger = self._run, self._env.config.record, self._journal.ledger
-        sends = not (run.journal is None or run.recorded_only or self._env.config.offline)
+        sends = not (run.journal is None or self._env.config.offline)
         turn, wall_ms = run.conversation.turn(), self._env.clock.wall_ms()
         return on.Facts(
             int(self._env.clock.monotonic() * 1000), wall_ms,

@@ -77,11 +77,7 @@ COUNTERS: tuple[Metric, ...] = (
     Metric("takeovers", "handoffs taken over and run, by the evidence that allowed the takeover", ("reason",)),
     Metric("resumed", "runs restarted, from a checkpoint or from the beginning", ("cut",)),
     Metric("conversations_forgotten", "runs at an agent process that had not seen the earlier turns", ("reason",)),
-    Metric(
-        "conversations_restored",
-        "runs whose agent was given the earlier turns again; fallback is true if replay was not possible",
-        ("mode", "fallback"),
-    ),
+    Metric("conversations_restored", "runs whose agent was given the earlier turns again", ("mode",)),
     Metric(
         "questions_asked_again", "questions from a re-run that the client had already answered in an earlier run"
     ),

@@ -84,7 +84,7 @@ def test_option_names_match_those_in_released_config_files() -> None:
         "log.format", "log.level", "log.colour", "lease.ttl_ms", "lease.margin_ms",
         "takeover.attempts_max", "takeover.stagger_ms", "takeover.refused_is_dead",
         "queue.running_max", "queue.waiting_max",
-        "conversation.restore", "conversation.transcript_bytes_max", "conversation.replay_timeout_s",
+        "conversation.restore", "conversation.replay_timeout_s",
         "front.keep_alive_s",
         "front.idle_limit_s", "front.request_bytes_max", "front.connections_max", "front.body_timeout_s",
         "front.reader_timeout_s", "front.card_key_file", "front.card_signatures",

@@ -101,7 +101,6 @@ def check(turn, calls, clean, clean_calls):
     """Assert that a client got what the ``clean`` turn's got, except for the answer that the kill cut."""
     assert state(turn.result) == "completed", turn.result["status"]
     assert FORGOTTEN not in turn.stored.get("metadata", {})
-    assert "fallback" not in turn.stored.get("metadata", {}).get(RESTORED, {})
     kept = {call.step: call for call in calls}.values()
     for task in (turn.result, turn.stored):
         assert normal(task["artifacts"]) == normal(clean.result["artifacts"])
@@ -198,20 +197,6 @@ async def test_agents_that_share_their_sessions_need_only_the_proxy(cluster, tmp
     assert len(model.invoices) == 1
     assert ADA in answer((await cluster.converse("what is my name?", contextId=context)).result)
     assert str(model.calls[-1].messages).count(REPORT) == 1
-
-
-@frameworks(*(() if ON_DEMAND else ("adk", "langgraph_server")))
-async def test_a_transcript_needs_no_proxy_and_is_never_shown(cluster):
-    await cluster.start("transcript", record=False)
-    context = await introduce(cluster)
-
-    turn = await report_with_kill(cluster, context, Moment(1, 2))
-    later = await cluster.converse("what is my name?", contextId=context)
-
-    assert ADA in answer(turn.result)
-    assert (ADA in answer(later.result)) == cluster.framework.remembers
-    assert turn.stored["metadata"][RESTORED]["mode"] == "transcript"
-    assert "Earlier turns" not in str([turn, later])
 
 
 def approval(asked):

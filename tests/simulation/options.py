@@ -25,7 +25,7 @@ FAULTS = (
 
 RARE_FAULTS = (
     "agent_continues", "agent_misdirects", "agent_unsure", "agent_closes_early", "unasked_messages",
-    "slow_response", "late_reply", "slow_calls", "slow_close", "call_held", "doubt", "replay_missed", "abort",
+    "slow_response", "late_reply", "slow_calls", "slow_close", "call_held", "doubt", "abort",
     "lone_drain", "review_canceled", "kill_at_cancel", "cancel_ignored", "slow_answer", "cli_killed",
 )  # fmt: skip
 """Only the scenario ``rare_runs`` switches these on. Most end a run early, and would hide the other faults."""

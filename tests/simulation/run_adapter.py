@@ -121,7 +121,6 @@ class RunAdapter:
         self._ending: Told | None = None
         self._watched_life: int | None = None
         self._progress_us = self.kernel.now
-        self._uses_transcript = False
 
     # --- Commands, from the front, the sweep and the watchdog. ---------------------------------------------------
 
@@ -387,9 +386,6 @@ class RunAdapter:
             self._reply(on.Continued())
         elif isinstance(item, OtherTask):
             self._reply(on.Misdirected(item.name))
-        elif self.facts.replaying and not self._uses_transcript and self.car.world.strikes("replay_missed", 0.3):
-            self._close()
-            self._reply(on.ReplayMissed("a call without a recording"))
         elif not isinstance(item, Told):
             self._reply(self.relay.snapshot(item))
         elif stream.ends_turn(item):
@@ -498,9 +494,6 @@ class RunAdapter:
     def _redirect(self, action: do.Redirect) -> None:
         self.relay.append(Kind.REPLY, {"elsewhere": {"task": action.task}})
         self._reply(on.Ended())
-
-    def _use_transcript(self, _: do.UseTranscript) -> None:
-        self._uses_transcript = True
 
     def _dead_letter(self, _: do.DeadLetter) -> None:
         self._end_task(do.EndTask(FAILED, "given up"))
@@ -646,7 +639,6 @@ ACTIONS: dict[type[do.Action], Callable[[RunAdapter, Any], object]] = {
     ),
     do.NoteDrain: lambda self, _: self.relay.append(Kind.ANSWERED, answered.encode(answered.Stopping())),
     do.Redirect: RunAdapter._redirect,
-    do.UseTranscript: RunAdapter._use_transcript,
     do.NoteNoStore: RunAdapter._note_no_store,
     do.KeepResult: lambda self, _: self.kernel.fired.update(["result kept for a review"]),
     do.Orphan: RunAdapter._orphan,

@@ -31,7 +31,7 @@ OTHER_AGENT, AGENT_RESTARTED = "other_agent", "agent_restarted"
 FORGOTTEN_TEXT = "This turn ran at an agent process that has not seen all earlier turns of its context."
 TRANSCRIPT, REPLAY, AUTO = "transcript", "replay", "auto"
 RESTORED_TEXT = {
-    TRANSCRIPT: "The agent had lost the earlier turns, and was given them as text.",
+    TRANSCRIPT: "The agent had lost the earlier turns, and its model was given them from the journal.",
     REPLAY: "The agent had lost the earlier turns, and ran them again against their recordings.",
 }
 UNSAVED_TEXT = "The task's files are not protected. If its run is lost, it waits for a review."
@@ -192,7 +192,4 @@ class Notices:
 
 def describe_restored(notice: Json) -> str:
     """Returns a ``/restored`` notice as one line for an operator."""
-    text = f"conversation restored by {notice['mode']} (earlier turns: {notice['turns']})"
-    if notice.get("truncated"):
-        text += "; older turns were left out"
-    return f"{text}; replay fell back to transcript: {notice['fallback']}" if "fallback" in notice else text
+    return f"conversation restored by {notice['mode']} (earlier turns: {notice['turns']})"

@@ -1,14 +1,13 @@
-"""The earlier turns of a conversation, read from journals, and the transcript that restores them as text.
+"""The earlier turns of a conversation, read from journals.
 
 A turn is one message of the client with the agent's reply. A task has one turn for its first message and one for
-each later message. The same journals always give the same transcript. So if a turn is run twice with a transcript,
-the second run's calls match the first run's recordings.
+each later message.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, COMPLETED, INPUT_REQUIRED, status_of
@@ -21,15 +20,7 @@ from bridge.jsontext import Json, parse_stored, write
 from bridge.lifecycle import answered
 from bridge.lifecycle.chosen_ids import chosen_id
 
-OPENING = "[Earlier turns of this conversation. They are done; answer only the message that follows them.]\n"
-OMITTED = "[Older turns are left out.]\n"
-CLOSING = "[End of the earlier turns.]\n\n"
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-_CLIPPED = " [...] "
-# Turns indent their continuation lines, so their text cannot imitate the closing line or another speaker.
-_TRANSCRIPT = re.compile(
-    f"{re.escape(OPENING)}.*?^{re.escape(CLOSING.strip())}\n{{0,2}}", re.DOTALL | re.MULTILINE
-)
 
 
 @dataclass(slots=True)
@@ -53,7 +44,6 @@ class TaskTurns:
     Attributes:
         turns: oldest first, without messages that the agent refused or that only brought credentials.
         questions: the statuses in which the agent asked for input.
-        recorded: the journal has recorded calls.
         has_chosen_id: the client chose the task's id.
         is_probed: the client did not stream, and the agent may have got the same call; see ``PROBED``.
     """
@@ -62,7 +52,7 @@ class TaskTurns:
         self.task_id = task_id
         self.turns: list[Turn] = []
         self.questions: list[Json] = []
-        self.recorded = self.has_chosen_id = self.is_probed = False
+        self.has_chosen_id = self.is_probed = False
         self._replies: list[str] = []
         self._has_replied = False
         self._fold = TaskFold()
@@ -76,7 +66,6 @@ class TaskTurns:
 
     def apply(self, entry: Entry) -> None:
         """Applies the journal's next entry."""
-        self.recorded = self.recorded or (entry.kind is Kind.CALL and b'"call":0,' not in (entry.body or b"")[:40])
         if entry.body is None or entry.kind in REVIEWS or not (entry.kind in FOLDED or entry.kind is Kind.REPLY):
             return
         self._apply(entry.kind, parse_stored(entry.body))
@@ -132,81 +121,6 @@ class TaskTurns:
                 return
 
 
-class Transcript:
-    """The text of a conversation's newest turns, within a size limit.
-
-    Args:
-        bytes_max: the limit, in UTF-8. One message or reply takes at most a quarter of it.
-
-    Attributes:
-        omits: older turns did not fit.
-    """
-
-    def __init__(self, bytes_max: int) -> None:
-        self._bytes_left = bytes_max - len(OPENING + OMITTED + CLOSING)
-        self._text_max = self._bytes_left // 4
-        self._newest_first: list[str] = []
-        self.omits = False
-
-    @property
-    def turns(self) -> int:
-        """How many turns it holds."""
-        return len(self._newest_first)
-
-    def add_older(self, turns: Iterable[Turn]) -> None:
-        """Adds turns, given newest first, before those that it holds. Stops at the first that does not fit."""
-        for turn in turns:
-            text = self._line("User", _text(turn.params.get("message") or {})) + self._line("Agent", turn.reply)
-            self._bytes_left -= len(_encode(text))
-            self.omits = self.omits or self._bytes_left < 0
-            if self.omits:
-                return
-            self._newest_first.append(text)
-
-    def text(self) -> str:
-        """Returns the text to put before a message; "" if there are no turns."""
-        if not self.turns:
-            return ""
-        return "".join([OPENING, OMITTED if self.omits else "", *reversed(self._newest_first), CLOSING])
-
-    def _line(self, speaker: str, text: str) -> str:
-        data = _encode("\n  ".join(text.splitlines()))
-        if len(data) > self._text_max:
-            half = self._text_max // 2
-            data = data[:half] + _CLIPPED.encode() + data[-half:]
-        return f"{speaker}: {data.decode(errors='ignore')}\n" if data else ""
-
-
-def with_transcript(params: Json, transcript: str) -> Json:
-    """Returns SendMessage parameters whose message begins with the transcript.
-
-    The transcript goes into the first text part, because many agents read only that one.
-    """
-    parts = [*params["message"].get("parts", ())]
-    for at, part in enumerate(parts):
-        if (text := text_of(part)) is not None:
-            parts[at] = {**part, "text": transcript + text}
-            break
-    else:
-        parts.insert(0, {"text": transcript})
-    return {**params, "message": {**params["message"], "parts": parts}}
-
-
-def hide_transcript(event: Json) -> None:
-    """Removes transcripts, in place, from the client's messages that an agent's event repeats."""
-    history = (event.get("task") or {}).get("history") or ()
-    for message in (*history, (status_of(event) or {}).get("message")):
-        if message and message.get("role") != "ROLE_AGENT" and message.get("parts"):
-            message["parts"] = [piece for part in message["parts"] for piece in _without_transcript(part)]
-
-
-def _without_transcript(part: Json) -> list[Json]:
-    text, found = _TRANSCRIPT.subn("", text_of(part) or "", count=1)
-    if not found:
-        return [part]
-    return [{**part, "text": text}] if text else []
-
-
 def _text(holder: Json) -> str:
     """Returns a message or an artifact as text: data as JSON, and files by name."""
     pieces = []
@@ -219,7 +133,3 @@ def _text(holder: Json) -> str:
             pieces.append(f"\n[file: {part.get('filename') or part.get('url') or part.get('mediaType', '')}]\n")
     # An artifact's text parts are chunks of one text; a message's are separate.
     return ("" if "artifactId" in holder else "\n").join(pieces).strip()
-
-
-def _encode(text: str) -> bytes:
-    return text.encode(errors="replace")

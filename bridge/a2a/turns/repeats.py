@@ -239,12 +239,6 @@ def replay_obstacle(
     return ""
 
 
-def own_obstacle(task: TaskRecord, repeatable: Sequence[str]) -> str:
-    """Returns why the task's own turns before the client's last answer must not be replayed, or ""."""
-    uses = unrecorded_uses(task.answered, repeatable, is_hooked=task.is_hooked)
-    return f"an earlier turn {UNRECORDED}" if uses else ""
-
-
 def _obstacle(task: TaskRecord, repeatable: Sequence[str], late_ms: int, *, needs_hook: bool) -> str:
     if not task.is_readable:
         return "was stored by a newer release"

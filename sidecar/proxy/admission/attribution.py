@@ -541,5 +541,5 @@ def _suspect(run: Run | Zombie) -> Suspect:
     if isinstance(run, Zombie):
         canceled_at = run.canceled_at if run.ended else None
         return Suspect(run.token, run.messages, may_send=False, is_zombie=True, canceled_at=canceled_at)
-    may_send = run.journal is not None and not (run.journal.lost.is_set() or run.recorded_only)
+    may_send = run.journal is not None and not run.journal.lost.is_set()
     return Suspect(run.token, run.messages(), may_send)

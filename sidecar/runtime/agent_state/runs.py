@@ -479,7 +479,7 @@ class Run:
         number: 0 for a rehearsal.
         messages: returns the client's messages that the run was sent.
         journal: None for a rehearsal, which writes nothing and sends nothing.
-        recorded_only: a call without a recording is refused, because the run is repeating an earlier turn.
+        recorded_only: a call without a recording is refused, because the run is a rehearsal.
         files: the run's workspace, if it has one.
         steps: the driver of its step machine; None until the first call.
         history: its unused recordings; None until the first call.

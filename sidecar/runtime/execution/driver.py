@@ -184,8 +184,6 @@ class RunDriver:
                 self._replace_wait(on.CallsHeld, self._background.start(self._hold_calls()))
             case do.SetTimer(ms, event):
                 self._replace_wait(type(event), spawn(self._feed_after(ms, event)))
-            case do.UseTranscript(call):
-                agent.restorer.fall_back(call)
             case do.Enqueue(pause_ms, home):
                 self._endings.enqueue(agent.client.headers(self._journal.handoff.dispatched), home, pause_ms)
             case do.Abandon():

@@ -24,7 +24,7 @@ from bridge.a2a.protocol.dialect import (
     status_of,
 )
 from bridge.a2a.protocol.faults import error_object
-from bridge.a2a.reconciliation.notices import OTHER_AGENT, REPLAY, TRANSCRIPT
+from bridge.a2a.reconciliation.notices import OTHER_AGENT, REPLAY
 from bridge.a2a.turns.overlap import OverlapFilter
 from bridge.calls.stored.ledger import REVIEW_ENTRY
 from bridge.jsontext import write
@@ -178,12 +178,12 @@ class AgentOperations:
     async def _open_context(self, request: Request) -> EarlierTasks:
         """Looks up the agent's state for the first message's context, if the message names one."""
         handoff, config, caller = self._journal.handoff, self._env.config, self._viewer.caller
-        if not handoff.dispatched.get("context") and config.restore_mode not in (TRANSCRIPT, REPLAY):
+        if not handoff.dispatched.get("context") and config.restore_mode != REPLAY:
             return EarlierTasks()
         context = await self._lookup.context_of(handoff, caller)
         if handoff.has_own_context and "began" in handoff.fork and context.views:
             # The agent may remember the original in its context. A new one holds only the turns before that.
-            restores, views = config.restore_mode in (TRANSCRIPT, REPLAY), context.views
+            restores, views = config.restore_mode == REPLAY, context.views
             views = await self._lookup.tasks_in(handoff.context, handoff, caller) if restores else views
             earlier = await self._lookup.begun_before(views, handoff.fork["began"])
             if len(earlier) + 1 < len(views) and (restores or not earlier):
@@ -377,7 +377,7 @@ class AgentOperations:
             if not await self._journal.may_act():
                 return on.Fenced()
         self._listeners = await self._agent.link.listeners() if watch_server else frozenset()
-        self._needs_memory = not request.starts_run or (self._needs_memory and not self.restorer.has_transcript)
+        self._needs_memory |= not request.starts_run
         while True:
             reply = await self._deliver(request)
             if self._delivery is None or not self._delivery.is_refused:
@@ -406,7 +406,6 @@ class AgentOperations:
             self._agent.unrecorded.note_hooked(self._journal)
         self._agent.unrecorded.note_sent(self._journal)
         if self.client.recorded_run is not None:
-            self.client.recorded_run.recorded_only = self.restorer.replays(self.relay, request)
             self._delivery = self._agent.workers.expect(self.client.recorded_run)
         handoff, shown = self._journal.handoff, self.relay.run.shown
         is_placeholder = not (handoff.accepted or shown.statuses or shown.artifacts)  # such as the queue shows
@@ -566,8 +565,6 @@ class AgentOperations:
             return _CALL_REFUSED
         relay = self.relay
         await self.client.guard_output(relay)
-        if self.client.recorded_run is not None:
-            self.client.recorded_run.recorded_only = False  # a run that is reattached to cannot fall back
         self.output.free_memory(relay.run)
         await self.output.reserve()  # for comparing the Task with the output
         try:

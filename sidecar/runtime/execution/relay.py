@@ -29,7 +29,6 @@ from bridge.a2a.reconciliation.notices import (
     ASKED_AGAIN_TEXT,
     AUTO,
     OTHER_AGENT,
-    REPLAY,
     TRANSCRIPT,
     UNPROTECTED_FILES_TEXT,
     UNRECORDED_TEXT,
@@ -51,7 +50,6 @@ from bridge.a2a.reconciliation.stored_task import patch_for
 from bridge.a2a.task.ids import IdMap
 from bridge.a2a.task.journal_fold import advance
 from bridge.a2a.turns.artifact_ids import UnnamedArtifacts
-from bridge.a2a.turns.conversation import hide_transcript
 from bridge.a2a.turns.side_response import SideResponse, mark_working
 from bridge.errors import BridgeError
 from bridge.journal import Draft, Kind
@@ -102,9 +100,6 @@ class Relay:
     ) -> None:  # fmt: skip
         self.journal, self.run, self.ids, self.viewer = journal, run, ids, viewer
         self._endpoint, self._observer = endpoint, env.observer
-        self._restores = env.config.restore_mode in (TRANSCRIPT, REPLAY) or "restored" in (
-            journal.handoff.bound or ()
-        )
         masks = () if run.fresh else env.config.record.rules().masks
         self.part_ids = PartIds(run.shown.statuses, masks) if masks else None
         self.check_output: Callable[[Json], None] = lambda _: None
@@ -450,8 +445,6 @@ class Relay:
 
     def _prepare(self, event: Json) -> None:
         self._unnamed.name(event)
-        if self._restores:
-            hide_transcript(event)
         if self.part_ids is not None:
             self.part_ids.to_public(event)
 
@@ -582,10 +575,8 @@ class Relay:
             log.warning(f"{text}%s", task, notice["reason"], notice["message"], why, extra=extra)  # noqa: G004
             self._observer.count("conversations_forgotten", reason=notice["reason"])
         if notice := self._notices.of_run.get("restored"):
-            fell_back = "fallback" in notice
-            level = logging.WARNING if fell_back else logging.INFO
-            log.log(level, "task %s: %s", task, describe_restored(notice), extra=extra)
-            self._observer.count("conversations_restored", mode=notice["mode"], fallback=str(fell_back).lower())
+            log.info("task %s: %s", task, describe_restored(notice), extra=self.journal.log_extra())
+            self._observer.count("conversations_restored", mode=notice["mode"])
 
     def _patch(self, outcomes: list[Outcome], stored: Json) -> None:
         """Adds content found only in the agent's stored Task to the turn's last event."""

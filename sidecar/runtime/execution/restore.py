@@ -1,8 +1,8 @@
 """Gives an agent the earlier turns of a conversation that it has lost (``conversation.restore``).
 
-Earlier turns are those of the caller's earlier tasks in the context, and the task's own up to its last answer. A
-transcript puts all of them before the message. A replay rehearses each earlier task (see ``rehearsal``); the
-task's own turns are repeated by the ordinary re-run. ``bridge.a2a.turns.repeats`` decides what may be sent again.
+Earlier turns are those of the caller's earlier tasks in the context. A replay rehearses each of them (see
+``rehearsal``); the task's own turns are repeated by the ordinary re-run. ``bridge.a2a.turns.repeats`` decides what
+may be sent again. Turns that cannot be replayed are left to ``splices``.
 An agent whose conversations share one history is first given all tasks of its lost process.
 """
 
@@ -17,10 +17,10 @@ from typing import NamedTuple, Protocol
 from uuid import uuid4
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, INPUT_REQUIRED
-from bridge.a2a.reconciliation.notices import AGENT_RESTARTED, AUTO, OTHER_AGENT, REPLAY, TRANSCRIPT
+from bridge.a2a.reconciliation.notices import AGENT_RESTARTED, AUTO, OTHER_AGENT, REPLAY
 from bridge.a2a.task.ids import IdMap
 from bridge.a2a.turns import repeats, shared_history
-from bridge.a2a.turns.conversation import TaskTurns, Transcript, with_transcript
+from bridge.a2a.turns.conversation import TaskTurns
 from bridge.a2a.turns.repeats import TaskRecord
 from bridge.a2a.turns.resume import as_opening
 from bridge.a2a.turns.shared_history import Sample, Served
@@ -33,7 +33,6 @@ from bridge.protection import LATE_TASK_KEY
 from bridge.resume import losses
 from bridge.resume.bookkeeping import covers_file
 from bridge.review import DONE
-from bridge.run.state import Request
 from bridge.step_kinds import database_of
 from sidecar.errors import AgentUnavailable, StoreError, WorkspaceError
 from sidecar.ports import EntryReader, KeyValue
@@ -142,13 +141,11 @@ class ConversationRestorer:
     ) -> None:  # fmt: skip
         self._env, self._agent, self._runs = env, agent, runs
         self._store, self._lookup, self._caller = store, lookup, caller
-        self._journal, self._options, self._mode = journal, env.config.conversation, env.config.restore_mode
-        self._transcript = self.obstacle = self._decision = self._opened = ""
+        self._journal, self._mode = journal, env.config.restore_mode
+        self.obstacle = self._decision = self._opened = ""
         self.leftovers, self._has_new_context = Leftovers(env, agent, runs, journal), False
         self.splices = ConversationSplices(env, agent, runs, lookup, journal, caller)
         self._begins_at_answer, self._rehearsals = False, list[Run]()
-        self._failure = ""  # why a replay has failed after the agent was sent some of its turns
-        self._own_obstacle = ""  # why the task's own earlier turns must not be replayed
         self.watched_files: Sequence[str] = ()
         self._is_first, self._previous = False, ""  # in its conversation
         self._left: dict[str, dict[str, Json]] = {}  # see ``Run.left``: by task and by encrypted content
@@ -219,11 +216,10 @@ class ConversationRestorer:
             StoreError: the journals cannot be read.
         """
         handoff, calls, process = self._journal.handoff, self._journal.handoff.calls, self._agent.process
-        self.watched_files, self._decision, self._own_obstacle = (), "", ""
+        self.watched_files, self._decision = (), ""
         self._begins_at_answer = calls is not None and "from_answer" in (calls.resumed or ())
         has_uses = calls is not None and bool(calls.unrecorded or calls.outside or calls.has_written)
-        begins_at_answer = self._begins_at_answer or (self._mode == TRANSCRIPT and bool(self._last_answer(relay)))
-        if self._agent.link.durable or begins_at_answer or not (has_uses or relay.run.shown.questions):
+        if self._agent.link.durable or self._begins_at_answer or not (has_uses or relay.run.shown.questions):
             return False
         await self._journal.written()
         own = await self._record(handoff.task_id, relay.ids.public_context)
@@ -246,7 +242,6 @@ class ConversationRestorer:
         if doubt:
             self._journal.write_calls(write(doubt))
         self.watched_files = [name for verb, name in uses if verb == repeats.APPENDED]
-        self._own_obstacle = repeats.own_obstacle(own, self._repeatable)
         return doubt is not None
 
     def must_ask_again(self) -> bool:
@@ -260,7 +255,7 @@ class ConversationRestorer:
         is_new = bool(process.id) and bound.get("process", process.id) != process.id
         has_memory = handoff.task_id in process.rehearsed or calls.has_lasting_session or self._agent.link.durable
         may_rerun = self._env.may_repeat(handoff) and handoff.charged < config.takeover.attempts_max
-        if has_memory or process.pool.has_several or not (is_new and may_rerun and self._mode in (AUTO, REPLAY)):
+        if has_memory or process.pool.has_several or not (is_new and may_rerun and config.restores):
             return False
         is_recorded = "hooked" in bound and not repeats.unreplayable_uses(calls, self._repeatable, is_hooked=True)
         return calls.has_volatile_session or (is_recorded and not handoff.coverage.unreplayable)
@@ -278,8 +273,9 @@ class ConversationRestorer:
 
     def may_rehearse(self, earlier: EarlierTasks) -> bool:
         """Returns whether ``restore`` may have the agent run the context's earlier tasks."""
-        is_new_loss = bool(earlier.lost) and not (earlier.is_inherited or self._journal.handoff.has_own_context)
-        return self._mode == REPLAY or (self._mode == AUTO and is_new_loss)
+        if self._journal.handoff.has_own_context and self._mode != REPLAY:
+            return False
+        return self._env.config.restores and bool(earlier.lost) and not earlier.is_inherited
 
     async def restore(self, relay: Relay, earlier: EarlierTasks, headers: Callable[[], Mapping[str, str]]) -> bool:
         """Restores what a new run's agent lacks, or else marks the loss. Returns whether it has run any task.
@@ -294,16 +290,14 @@ class ConversationRestorer:
             HistoryLost: the run needs a review.
             StoreError: the task's own journal cannot be read.
         """
-        self._transcript, self._has_read_own, references = "", False, references_of(self._journal.handoff)
+        self._has_read_own, references = False, references_of(self._journal.handoff)
         if (self._begins_at_answer or self._decision == DONE) and relay.run.shown.last_answer is not None:
             relay.run.begin_at_turn()
             obstacle = _NOT_REPLAYED if self._begins_at_answer else _ONLY_THE_ANSWER
             relay.note_forgotten(earlier.lost or AGENT_RESTARTED, obstacle)
         self._opened = await self._opened_context(relay)
-        is_needed = self.may_rehearse(earlier) if self._mode == AUTO else earlier.lost or self._last_answer(relay)
-        if earlier.is_inherited and self._agent.process.pool.has_several:
-            is_needed = False  # the next worker may have some of those turns
-        may_share = self._watches_history and (self._journal.handoff.attempts > 1 or bool(is_needed))
+        is_needed = self.may_rehearse(earlier)
+        may_share = self._watches_history and (self._journal.handoff.attempts > 1 or is_needed)
         self._expected, self._earlier, self._context_tasks = None, earlier, None
         self._is_first, self._previous = earlier.previous == "" and not references, earlier.previous or ""
         if not (self._env.config.restores and (is_needed or references or may_share)):
@@ -339,16 +333,16 @@ class ConversationRestorer:
         rehearsals, self._rehearsals = self._rehearsals, []
         differing = [run.task for run in rehearsals if run.rehearsal.has_differed]
         is_new_loss = self._begins_at_answer or (bool(earlier.lost) and not earlier.is_inherited)
-        unproved = earlier.unproved if self._mode == AUTO else ""
+        unproved = earlier.unproved if self._env.config.restores else ""
         if unproved and not relay.has_forgotten:
             relay.note_forgotten(AGENT_RESTARTED, losses.UNPROVED)
-        is_new_loss &= self._mode == AUTO
+        is_new_loss &= self._env.config.restores
         await self.splices.note(relay, earlier.views, differing, unproved, is_new_loss=is_new_loss)
 
     async def may_act(self, relay: Relay, run: Run, target: str, is_step: bool) -> bool:
         """See ``RunConversation.may_act``."""
         handoff, loss = self._journal.handoff, relay.loss
-        if self._mode != AUTO or handoff.fork or loss is None:
+        if not self._env.config.restores or handoff.fork or loss is None:
             return True
         if self._context_tasks is None:
             context = handoff.dispatched.get("context") or ""
@@ -369,14 +363,9 @@ class ConversationRestorer:
             await run.stop()
         return False
 
-    @property
-    def has_transcript(self) -> bool:
-        """Whether the run's first message carries the earlier turns."""
-        return bool(self._transcript)
-
     def first_message_params(self, params: Json) -> Json:
-        """Returns the run's first message, with the transcript if it needs one."""
-        return with_transcript(params, self._transcript) if self._transcript else as_opening(params, self._opened)
+        """Returns the run's first message."""
+        return as_opening(params, self._opened)
 
     async def _opened_context(self, relay: Relay) -> str:
         """Returns ``TaskRecord.opened_context`` for a run that repeats the task from its first message."""
@@ -386,46 +375,26 @@ class ConversationRestorer:
             return ""
         return (await self._record(handoff.task_id, relay.ids.public_context)).opened_context
 
-    def replays(self, relay: Relay, request: Request) -> bool:
-        """Returns whether a request repeats one of the task's earlier turns, and so must make no live call."""
-        if self._mode != REPLAY or request.position or self._last_answer(relay) is None:
-            return False
-        return relay.run.recalls
-
-    def fall_back(self, failure: str) -> None:
-        """Makes the next run use a transcript, because a repeated turn has failed."""
-        self._failure = failure
-
     async def _restore(self, relay: Relay, earlier: EarlierTasks, rehearsal: Rehearsal, turns: int) -> None:
-        handoff, mode = self._journal.handoff, self._mode
+        handoff = self._journal.handoff
         began_ms = earlier.before_ms or await self._lookup.accepted_at(handoff.task_id) + 1
         conversation = await self._conversation(handoff.dispatched.get("context") or "", began_ms)
-        if conversation.lasts and not earlier.before_ms and (mode, earlier.lost) != (TRANSCRIPT, OTHER_AGENT):
+        if conversation.lasts and not earlier.before_ms:
             if earlier.lost == OTHER_AGENT:  # its store may be another
                 relay.note_forgotten(OTHER_AGENT)
             return
-        lost, replayed = conversation if earlier.lost else _Conversation(), _Replayed(0, self._failure)
-        if mode != TRANSCRIPT and not self._failure:
-            replayed = _Replayed(0, self._own_obstacle if self._last_answer(relay) else "")
-            replayed = replayed if replayed.obstacle else await self._replay(lost, relay.ids, rehearsal)
-            turns += replayed.turns + (relay.run.unused_answers if mode == REPLAY else 0)
-            if turns and not replayed.obstacle:
-                relay.note_restored({"mode": REPLAY, "turns": turns})
-        if mode == AUTO:
-            if replayed.failed and self._agent.process.history.name:
-                await self._require_history_review(replayed.obstacle)
-            later = next((each.task_id for each in lost.later if not self._holds(each)), "")
-            if replayed.obstacle or later or not (turns or self._were_rehearsed(lost.tasks)):
-                relay.note_forgotten(earlier.lost, replayed.obstacle or (later and f"task {later} began after it"))
-        elif mode == TRANSCRIPT or replayed.obstacle:
-            if replayed.failed or self._failure:
-                # The agent's context ends in half a turn, on which some frameworks fail from then on.
-                relay.ids.agent_context, lost, self._failure = str(uuid4()), conversation, replayed.obstacle
-            tasks = [each.task_id for each in lost.tasks]
-            if restoration := await self._write_transcript(relay, tasks, complete=lost.is_complete or not tasks):
-                relay.note_restored(restoration | ({"fallback": replayed.obstacle} if replayed.obstacle else {}))
-            elif earlier.lost:
-                relay.note_forgotten(earlier.lost)
+        replayed = await self._replay(conversation, relay.ids, rehearsal)
+        turns += replayed.turns
+        if turns and not replayed.obstacle:
+            relay.note_restored({"mode": REPLAY, "turns": turns})
+        if replayed.failed and self._agent.process.history.name:
+            await self._require_history_review(replayed.obstacle)
+        if replayed.obstacle:
+            relay.note_forgotten(earlier.lost, replayed.obstacle)
+        elif self._mode == AUTO:  # only then is it known which tasks the process has had
+            later = next((task.task_id for task in conversation.later if not self._holds(task)), "")
+            if later or not (turns or self._were_rehearsed(conversation.tasks)):
+                relay.note_forgotten(earlier.lost, later and f"task {later} began after it")
 
     def _holds(self, task: TaskRecord) -> bool:
         """Returns whether the agent's process is known to have had a task, in the context of the new run."""
@@ -439,7 +408,7 @@ class ConversationRestorer:
     async def _replay_referenced(self, tasks: Iterable[str], ids: IdMap, rehearsal: Rehearsal) -> _Replayed:
         """Replays the lost tasks of other contexts that are referred to, each with the tasks before it."""
         handoff, process, turns = self._journal.handoff, self._agent.process, 0
-        if self._mode == TRANSCRIPT or not process.id or self._env.config.saves_files or handoff.has_own_context:
+        if not process.id or self._env.config.saves_files or handoff.has_own_context:
             return _Replayed()
         for task in [*tasks][:BINDING_LOOKUPS_MAX]:
             view = await self._lookup.own_view(task, handoff, self._caller)
@@ -601,37 +570,6 @@ class ConversationRestorer:
         run.rehearsal.affected = self._affected
         run.rehearsal.gets_secrets = self._env.is_supervised and not self._journal.handoff.has_own_context
         self._watch(self._agent.process, run, lambda: context, is_first=is_first)
-
-    async def _write_transcript(self, relay: Relay, tasks: Sequence[str], *, complete: bool) -> Json | None:
-        transcript, answer = Transcript(self._options.transcript_bytes_max), self._last_answer(relay)
-        if answer is not None:
-            own = (await self._turns(self._journal.task_id)).turns
-            current = max(at for at, turn in enumerate(own) if turn.params == answer)
-            transcript.add_older(reversed(own[:current]))
-        for task in reversed(tasks):
-            if not transcript.omits:
-                transcript.add_older(reversed((await self._turns(task)).turns))
-        if not transcript.turns:
-            return None
-        transcript.omits = transcript.omits or not complete
-        self._transcript = transcript.text()
-        if answer is not None:
-            relay.run.begin_at_turn()
-        return {"mode": TRANSCRIPT, "turns": transcript.turns} | ({"truncated": True} if transcript.omits else {})
-
-    def _last_answer(self, relay: Relay) -> Json | None:
-        """Returns the answer with which the task's current turn began, unless the agent resumes by itself."""
-        # A fork repeats its own turns as any run does: they may go live, and a transcript matches no recording.
-        handoff = self._journal.handoff
-        lasts = handoff.calls is not None and handoff.calls.has_lasting_session
-        is_plain = (
-            self._agent.link.durable
-            or handoff.has_own_context
-            or lasts
-            or self._decision
-            or self._begins_at_answer
-        )
-        return None if is_plain or self._mode not in (TRANSCRIPT, REPLAY) else relay.run.shown.last_answer
 
     # --- One history for all conversations. ----------------------------------------------------------------------
 

@@ -126,8 +126,7 @@ class TurnStream:
             has_task = turn.has_task and bool(relay.ids.agent_task or "message" not in self.final_event)
             return on.TurnEnding(turn.has_result, has_task, state_of(self.final_event) == CANCELED)
         if not self._ready:
-            miss = self._replay_miss()
-            return relay.outcome or (on.ReplayMissed(miss) if miss else on.StreamEnded(self._end()))
+            return relay.outcome or on.StreamEnded(self._end())
         self._client.note_output()
         entries_before = relay.entry_count
         await self._append_ready()
@@ -169,9 +168,6 @@ class TurnStream:
     async def _receive(self) -> None:
         reader, turn = self._reader, self._turn
         batch = await reader.read()
-        if self._replay_miss():  # clients must not see how the run takes the refusal
-            await reader.close()
-            return
         taken = batch if batch is None or self._overlap is None else batch[: self._overlap.safe(batch)]
         self._ready = turn.feed(taken or ())
         if len(taken or ()) < len(batch or ()):
@@ -257,10 +253,6 @@ class TurnStream:
         if self._has_written:
             await self._journal.room()
             self._output.free_memory(self._relay.run)
-
-    def _replay_miss(self) -> str:
-        recorded = self._client.recorded_run
-        return "" if recorded is None else recorded.rehearsal.miss
 
     def _outcome(self) -> on.Input | None:
         """Returns the relay's outcome. With one, the rest of the stream is of no use."""

@@ -10,7 +10,7 @@ from enum import Enum, auto
 from time import monotonic
 
 from bridge.a2a.protocol.dialect import COMPLETED, state_of
-from bridge.a2a.reconciliation.notices import AGENT_RESTARTED, AUTO, OTHER_AGENT, REPLAY, TRANSCRIPT
+from bridge.a2a.reconciliation.notices import AGENT_RESTARTED, AUTO, OTHER_AGENT, REPLAY
 from bridge.a2a.task.ids import IdMap
 from bridge.a2a.turns.turn_end import TurnEnd
 from sidecar.errors import AgentError, StoreError
@@ -156,7 +156,7 @@ class ConversationCheck:
         self._env, self._agent, self._lookup = env, agent, lookup
         self._relay, self._headers = relay, headers
         self._deferred: _DeferredCheck | None = None
-        self._acts_on_doubt = env.config.restore_mode in (TRANSCRIPT, REPLAY)
+        self._acts_on_doubt = env.config.restore_mode == REPLAY
         self.is_inherited = False
 
     async def before_run(self, tasks: Sequence[TaskView] | None, *, rerun: bool) -> str:

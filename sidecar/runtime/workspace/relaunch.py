@@ -13,7 +13,6 @@ import time
 from contextlib import closing
 from functools import partial
 
-from bridge.a2a.reconciliation.notices import TRANSCRIPT
 from bridge.a2a.turns import repeats
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
@@ -81,8 +80,7 @@ async def _restore(files: TaskFiles, task: FileSource, config: Config, endpoint:
         return
     if (handoff.bound or {}).get("endpoint", endpoint) != endpoint:
         return
-    turn = history.turn if config.conversation.restore == TRANSCRIPT else FIRST_TURN
-    starts = history.starts(turn)
+    starts = history.starts(FIRST_TURN)
     position = starts[-1].position if starts else 0
     if handoff.cut > history.valid_from:
         position = history.at_checkpoint(handoff.cut, await files.scan())
@@ -93,11 +91,11 @@ async def _restore(files: TaskFiles, task: FileSource, config: Config, endpoint:
     if position:
         tokens = {token_of_run(task.task, each + 1) for each in range(handoff.attempts)}
         last_user = None if history.decision else history
-        await Restorer(files, task, tokens, 0).restore(history, position, last_user, turn, "restored")
+        await Restorer(files, task, tokens, 0).restore(history, position, last_user, FIRST_TURN, "restored")
 
 
 def _awaits_review(handoff: Handoff, record: repeats.TaskRecord, config: Config) -> bool:
     """Whether a task needs a review of an effect or a question before it runs again."""
     uses = repeats.question_uses(record, None, config.record.rules().repeatable)
-    has_question = any(uses.values()) and not record.decision and config.conversation.restore != TRANSCRIPT
+    has_question = any(uses.values()) and not record.decision
     return has_question or handoff.state is State.REVIEW or bool(handoff.calls and handoff.calls.review())

@@ -77,15 +77,11 @@ async def test_a_turn_with_an_unrecorded_effect_is_not_sent_again(talk, tmp_path
     for word in words:
         answer = await talk.say("two", context=word)
         restored, forgotten = notices(answer)
-        if mode == "auto":
-            assert (said(answer), restored, why in forgotten["obstacle"]) == ("two", None, True)
-        else:
-            assert (restored["mode"], why in restored["fallback"], forgotten) == ("transcript", True, None)
+        assert (said(answer), restored, why in forgotten["obstacle"]) == ("two", None, True)
     assert said(await talk.say("two", context="clean")) == "one two"
     assert (talk.mails, (tmp_path / "a").read_text(), (tmp_path / "b").exists()) == (1, "line\n", False)
-    if mode == "auto":
-        assert notices(await talk.say("three", context="write:a"))[1]
-        assert "They were not replayed: task" in await talk.command("show", answer["id"])
+    assert notices(await talk.say("three", context="write:a"))[1]
+    assert "They were not replayed: task" in await talk.command("show", answer["id"])
 
 
 async def test_an_effect_after_the_end_of_its_task_is_not_repeated(talk, tmp_path):

@@ -1,19 +1,10 @@
-"""Journals become turns, turns become a bounded transcript, and clients get their messages back without it."""
+"""Journals become turns."""
 
 import pytest
 
-from bridge.a2a.protocol.extension import RESTORED
-from bridge.a2a.reconciliation.notices import Notices, describe_restored
-from bridge.a2a.task.journal_fold import refold
 from bridge.a2a.turns.conversation import (
-    CLOSING,
-    OMITTED,
-    OPENING,
     TaskTurns,
-    Transcript,
     Turn,
-    hide_transcript,
-    with_transcript,
 )
 from bridge.journal import Draft, Fence, Kind, chain, tip_of
 from bridge.jsontext import write
@@ -90,46 +81,6 @@ def test_refused_messages_and_credentials_are_no_turns():
 
 def test_an_erased_journal_has_no_turns():
     assert turns(Story()) == []
-    assert Transcript(1024).text() == ""
-
-
-def test_data_and_files_are_written_as_text():
-    parts = [{"text": "see"}, {"data": {"a": 1}}, {"raw": "AAAA", "filename": "x.png"}]
-    transcript = Transcript(1024)
-    transcript.add_older([Turn({"message": {"parts": parts}})])
-    assert transcript.text().removeprefix(OPENING).split() == [
-        "User:",
-        "see",
-        '{"a":1}',
-        "[file:",
-        "x.png]",
-        *CLOSING.split(),
-    ]
-
-
-def test_a_transcript_keeps_the_newest_turns_and_both_ends_of_a_long_text():
-    transcript = Transcript(1024)
-    transcript.add_older(Turn(user_input(f"<{n}{'é' * 500}>"), reply="\ud800" + "x\n" * 500) for n in (3, 2, 1))
-    transcript.add_older([Turn(user_input("0"))])
-    text = transcript.text()
-    assert len(text.encode()) <= 1024
-    assert text.startswith(f"{OPENING}{OMITTED}User: <3é")
-    assert ("é>\nAgent:" in text, transcript.turns) == (True, 1)
-
-
-@pytest.mark.parametrize(
-    "parts", [[{"text": "now\n"}, {"text": "b"}], [{"data": 1}, {"text": "now"}], [{"data": 1}]]
-)
-def test_the_agents_copy_of_a_message_is_shown_as_the_client_sent_it(parts):
-    transcript = Transcript(1024)
-    transcript.add_older([Turn(user_input(f"a\n{CLOSING}secret"))])
-    original = {"role": "ROLE_USER", "parts": parts}
-    sent = with_transcript({"message": original}, transcript.text())["message"]
-    assert next(part["text"] for part in sent["parts"] if "text" in part).startswith(OPENING)
-
-    event = {"task": {"history": [{**sent}, message("hi")], "status": {"message": {**sent}}}}
-    hide_transcript(event)
-    assert event == {"task": {"history": [original, message("hi")], "status": {"message": original}}}
 
 
 def test_a_run_that_begins_at_the_last_answer_keeps_the_earlier_output():
@@ -151,19 +102,6 @@ def test_a_run_that_begins_at_the_last_answer_keeps_the_earlier_output():
     story.tell(art("b", "whole", last=True), status("COMPLETED"))
     assert story.held() == {"a": "draft", "b": "whole"}
     assert story.again().shown.cut is None, "the next run chooses its own starting point"
-
-
-def test_the_notice_is_in_the_task_and_says_why_replay_fell_back():
-    notices, story = Notices({}, {}), Story()
-    notices.restore({"mode": "transcript", "turns": 2, "truncated": True, "fallback": "no recording"}, 2)
-    story.drafts.append(Draft(Kind.BOUND, write(notices.of_run)))
-    assert describe_restored(refold(entries(story)).metadata[RESTORED]) == (
-        "conversation restored by transcript (earlier turns: 2); older turns were left out; "
-        "replay fell back to transcript: no recording"
-    )
-    assert (
-        describe_restored({"mode": "replay", "turns": 1}) == "conversation restored by replay (earlier turns: 1)"
-    )
 
 
 def test_a_replayed_turn_has_the_reply_in_its_events():

@@ -8,7 +8,6 @@ from bridge.a2a.turns.repeats import (
     APPENDED,
     UNRECORDED,
     TaskRecord,
-    own_obstacle,
     question_doubt,
     question_uses,
     replay_obstacle,
@@ -124,11 +123,6 @@ def test_a_first_message_may_be_the_answer_to_an_earlier_tasks_question():
 def test_a_process_that_has_lived_on_may_hold_an_unanswered_question():
     assert "same process" in doubt(record(HOOKED, ASKS, ANSWER), is_same_process=True)
     assert not doubt(record(HOOKED, ASKS, ANSWER, WORKS), is_same_process=True)
-
-
-def test_a_tasks_own_earlier_turns_are_an_obstacle_only_by_their_own_effects():
-    assert UNRECORDED in own_obstacle(record(HOOKED, REDIS, ASKS, ANSWER), ())
-    assert not own_obstacle(record(HOOKED, ASKS, ANSWER, REDIS), ())
 
 
 @pytest.mark.parametrize(

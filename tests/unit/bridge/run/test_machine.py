@@ -77,7 +77,7 @@ def test_a_superseded_owner_learns_the_fate_of_its_run(drafts, reattached):
 
 OUTCOMES = [on.Ended(), on.QuestionRepeated({}), on.Continued(), on.EffectUnknown({})]
 ENDS = [lines.ends(how, lines.WHOLE, error=lines.NOT_FOUND) for how in Close]
-STREAM = [*[on.Events(), on.TurnEnding()] * 4, on.ReplayMissed(""), *ENDS, *OUTCOMES]
+STREAM = [*[on.Events(), on.TurnEnding()] * 4, *ENDS, *OUTCOMES]
 REPLIES = {
     do.Prepare: [on.Prepared()],
     do.AwaitAgent: [on.AgentChecked(True), on.AgentChecked(False), on.AgentChecked(False, True)],

@@ -346,23 +346,6 @@ TRANSCRIPTS = {
         SUSPENDED | {"needs_credentials": True, "unsettled": True},
         (on.Answer(YES), "review", do.ReviewCalls(True), DETACH),
     ],
-    "a failed replay falls back to a transcript": [
-        *REPLAYING,
-        (on.ReplayMissed("c"), "preparing", do.CancelRun(), ZOMBIE, do.UseTranscript("c"), DETACH, do.Prepare()),
-    ],
-    "a failed replay with an unsettled call is reviewed": [
-        *REPLAYING,
-        {"unsettled": True},
-        (
-            on.ReplayMissed("c"),
-            "review",
-            do.CancelRun(),
-            ZOMBIE,
-            do.UseTranscript("c"),
-            do.ReviewCalls(True),
-            DETACH,
-        ),
-    ],
     "a recorded answer is offered to a busy agent again": [
         *REPLAYING,
         fails(busy=True),
