@@ -103,11 +103,11 @@ SUITES = (
     Suite("hosts", 300, PARALLEL),
     Suite("chaos", 330, PARALLEL),
     Suite("package", 220, paired=True),  # this includes installing into a clean environment
-    Suite("container", 1000),  # skipped where no engine runs
+    Suite("contract", 150, PARALLEL, marks="not sqlite"),
+    Suite("container", 1200, paired=True),  # skipped where no engine runs
+    Suite("frameworks", 600, BY_GROUP),
     Suite("malformed", 50, PARALLEL, paired=True),
     Suite("kubernetes", 110, BY_GROUP),  # skipped where Helm or the API server is missing
-    Suite("contract", 150, PARALLEL, marks="not sqlite", paired=True),
-    Suite("frameworks", 600, BY_GROUP),
     Suite("conformance", 100, BY_FILE, paired=True),
     Suite("published", 500, PARALLEL),
     Suite("applications", 120, paired=True),

@@ -9,7 +9,8 @@ def exists(entry: str) -> bool:
 
 
 def test_every_entry_exists() -> None:
-    assert not [entry for entry in ci_set() if not exists(entry)]
+    entries = [*ci_set(), *(entry for suite in SUITES for entry in suite.tests)]
+    assert not [entry for entry in entries if not exists(entry)]
 
 
 def test_ci_runs_every_entry_and_a_part_of_every_suite() -> None:

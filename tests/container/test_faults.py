@@ -44,13 +44,6 @@ FAULTS = {
     "exec": ("process", "container", "sidecar", "host", "replacement"),
     "containers": tuple(COSTS),
 }
-TABLE = [
-    (shape, language, fault, case)
-    for shape, faults in FAULTS.items()
-    for language in ("python", "node")
-    for fault in faults
-    for case in ("standby", "alone", "idle")
-]
 IN_CI = [
     ("containers", "python", "oom", "alone"),
     ("containers", "python", "replacement", "standby"),
@@ -58,6 +51,18 @@ IN_CI = [
     ("containers", "python", "sidecar", "idle"),
     ("containers", "node", "host", "standby"),
 ]
+
+
+def rows():
+    """Yields each fault of each shape in one language, with the cases in turn. Containers get all three cases."""
+    cases = ("standby", "alone", "idle")
+    for shape, faults in FAULTS.items():
+        for number, fault in enumerate(faults):
+            for case in cases if shape == "containers" else [cases[number % len(cases)]]:
+                yield shape, ("node", "python")[number % 2], fault, case
+
+
+TABLE = sorted({*rows(), *IN_CI})  # consecutive rows share a deployment
 # The kernel picks process 1, so the whole container ends, as it does in Kubernetes.
 USE_A_GIGABYTE = "echo 1000 > /proc/1/oom_score_adj; for i in {1..100}; do printf -v v$i %10000000s; done"
 

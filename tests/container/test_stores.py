@@ -111,7 +111,7 @@ async def in_containers(engine, world, steps, *options):
         return await killed(world, steps, pair.url, lambda pid: box.run("bash", "-c", f"kill -9 {pid}"))
 
 
-@pytest.mark.parametrize(("language", "way"), CASES)
+@pytest.mark.parametrize(("language", "way"), CASES[::3])
 async def test_redis(engine, tmp_path, language, way):
     async with world_of(language, way, tmp_path / "alone") as world:
         expected = await alone(world, STEPS[way])

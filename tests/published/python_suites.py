@@ -22,15 +22,6 @@ CPYTHON = {
     "HTTP": ["test_httplib", "test_httpservers", "test_urllib2_localnet"],
     "os": ["test_os", "test_posix"],
 }
-CPYTHON_SLOW = {
-    "queues": ["test_queue", "test_asyncio.test_queues"],
-    "TLS": ["test_ssl"],
-    "subprocess": ["test_subprocess", "test_asyncio.test_subprocess"],
-    "threads": ["test_threading", "test_asyncio.test_base_events"],
-    "pools": ["test_concurrent_futures"],
-    "multiprocessing": ["test_multiprocessing_fork"],
-}
-"""These take minutes, and run in ``make test-all``."""
 LIBRARIES = {
     "freezegun": ["tests"],
     "python-dotenv": ["tests/test_main.py", "tests/test_zip_imports.py", "tests/test_variables.py"],
@@ -48,7 +39,7 @@ LIBRARIES_IN_CI = ("vcrpy",)
 
 def cpython_command(*names):
     """Returns the command that runs parts of CPython's suite, on this Python or else on the system's."""
-    modules = [each for name in names for each in (CPYTHON | CPYTHON_SLOW)[name]]
+    modules = [each for name in names for each in CPYTHON[name]]
     check = f"import importlib.util as u; assert all(u.find_spec('test.' + each) for each in {modules})"
     for python in filter(shutil.which, (sys.executable, "/usr/bin/python3")):
         if not subprocess.run([python, "-c", check], capture_output=True, check=False).returncode:

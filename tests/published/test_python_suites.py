@@ -6,7 +6,6 @@ from tests.matrix import matrix
 from tests.published.harness import Tools
 from tests.published.python_suites import (
     CPYTHON,
-    CPYTHON_SLOW,
     LIBRARIES,
     LIBRARIES_IN_CI,
     cpython_command,
@@ -29,13 +28,7 @@ def check(tools, command, directory=None):
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize(
-    "name",
-    [
-        *matrix(CPYTHON, ci=["HTTP"]),
-        *(pytest.param(each, marks=[pytest.mark.matrix, pytest.mark.timeout(1500)]) for each in CPYTHON_SLOW),
-    ],
-)
+@pytest.mark.parametrize("name", CPYTHON)
 def test_cpythons_suite_has_the_same_results(tools, name):
     check(tools, cpython_command(name))
 

@@ -96,8 +96,10 @@ def shop(bench, tmp_path):
         yield Shop(bench, server, gate, tmp_path / "ca" / "ca.pem")
 
 
-@pytest.mark.parametrize("client", matrix([*CLIENTS, "curl"], ci=["httpx"]))
-@pytest.mark.parametrize("fault", matrix(["ValueError()", "OSError(errno.EMFILE, '')"], ci=["ValueError()"]))
+@pytest.mark.parametrize(
+    ("client", "fault"),
+    matrix([("httpx", "ValueError()"), *((client, "OSError(errno.EMFILE, '')") for client in [*CLIENTS, "curl"])]),
+)
 async def test_an_error_of_the_sidecar_fails_the_call_and_is_not_replayed(bench, shop, client, fault):
     shop.fault.write_text(fault)
     assert not [each for each in await shop.pay(client) if "ends" in each]

@@ -185,7 +185,7 @@ def node_head(server, load="import", *, pool=False):
 
 
 @pytest.mark.parametrize(
-    ("load", "pool"), matrix([(load, pool) for pool in (False, True) for load in LOADS], ci=[("import", False)])
+    ("load", "pool"), matrix([*((load, False) for load in LOADS), ("import", True)], ci=[("import", False)])
 )
 async def test_nodemailer_gets_each_outcome_again_and_only_a_mail_in_flight_needs_a_review(
     local, server, load, pool

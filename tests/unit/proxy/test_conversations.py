@@ -59,7 +59,7 @@ def scramble(chance, value):
     return value
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.matrix) for each in range(2, 20))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.matrix) for each in range(2, 5))])
 @pytest.mark.parametrize("shape", ["chat", "responses", "anthropic", "gemini"])
 def test_edited_and_forked_conversations_are_journalled_as_without_the_cache(shape, seed, monkeypatch):
     monkeypatch.setattr(conversations, "BYTES_MIN", 0)

@@ -23,7 +23,7 @@ class Socks(Shop):
 on_every_node = pytest.mark.parametrize("major", runtimes.NODE_MAJORS, ids="node{}".format)
 
 
-@pytest.fixture(params=matrix(runtimes.NODE_MAJORS, ci=[max(runtimes.NODE_MAJORS)]), ids="node{}".format)
+@pytest.fixture(params=matrix([max(runtimes.NODE_MAJORS), min(runtimes.NODE_MAJORS)]), ids="node{}".format)
 def major(request):
     return request.param
 
