@@ -8,7 +8,9 @@ CONSOLE = "http://localhost:8472/console"
 
 
 def texts(kind, body, task="0f3a5c1e-77", console=CONSOLE):
-    message = chat_message(task, Entry(7, NO_FENCE, kind, 0, "", "", "", body and write(body)), console)
+    message = chat_message(
+        task, Entry(7, NO_FENCE, kind, 0, "", "", "", None if body is None else write(body)), console
+    )
     marked, plain = (each["text"] for each in message["blocks"])
     assert (marked["type"], plain["type"], plain["emoji"]) == ("mrkdwn", "plain_text", False)
     return message["text"], marked["text"], plain["text"]

@@ -31,7 +31,11 @@ def tried(end, call=1, **members):
         (tried(ANSWERED), tried(ANSWERED, 4, **MISS), "1 model call changed, and so paid again"),
         (tried(ANSWERED), tried(BUSY, 4, **MISS), "1 call changed, and so sent again"),
         (tried(UNSENT), tried(ANSWERED, 4, **MISS), ""),
-        (tried(ANSWERED), tried(ANSWERED, 4, outdated=[1]), "1 call outdated by a deploy, and so not replayed"),
+        (
+            tried(ANSWERED),
+            tried(ANSWERED, 4, outdated=[1]),
+            "1 call outdated by new instructions, and so not replayed",
+        ),
         (tried(ANSWERED) + tried(ANSWERED, 3, outdated=[1]), tried(ANSWERED, 6, outdated=[1]), ""),
     ],
 )

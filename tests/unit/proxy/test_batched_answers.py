@@ -7,8 +7,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from bridge import sse
 from sidecar.proxy.envelope import Envelope
-from sidecar.proxy.inbound.connection import Connection, _events
+from sidecar.proxy.inbound.connection import Connection
 from sidecar.proxy.messages import Response, UpstreamFailed
 from sidecar.proxy.outbound import upstream
 from sidecar.resources import pacing
@@ -46,12 +47,7 @@ async def test_a_waiting_batch_is_delivered_at_any_end(monkeypatch, end):
 async def test_chunks_that_no_blank_line_separates_stay_apart():
     sent = [b'{"n":1}', b'{"n":2}\n', b"data: 3\n\n", b"data: 4\n\n", b"data: 5\n", b"data: 6\n"]
     batches = (await answering(chunked(*sent) + END)).batches("model", pacing.ReadPacer())
-    assert [each async for batch in batches for each in _events(batch)] == sent
-
-
-def test_a_batch_is_split_into_its_events():
-    events = [b"event: a\ndata: 1\n\n", b"data: 2\r\n\r\n", b"data: hal"]
-    assert [*_events(b"".join(events))] == events
+    assert [frame.raw async for batch in batches for frame in sse.split(batch)] == sent
 
 
 USUAL = [chunked(b"data: 1\n\n"), chunked(b"data: twenty\r\n\r\n"), chunked(chunked(b"inner\n\n") + b"\n\n")]
