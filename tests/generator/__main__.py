@@ -97,7 +97,6 @@ async def main(given, directory):
                 trial = verdict.trial
                 totals.update(programs=1, tasks=len(trial.tasks), calls=len(trial.calls), kills=len(trial.kills))
                 totals["allowed reviews"] += 0 if verdict.faults else len(trial.reviews)
-                totals.update(f"unanswered {each}" for each in trial.unanswered.values())
                 if given.verbose:
                     say("\n".join([text_of(program), *trial.timeline]))
                 if verdict.faults:

@@ -98,7 +98,7 @@ class Deployment:
             ports = ["--port", front, "--control-port", control, "--record-port", 0, "--grpc-port", 0]
             journals = ["--store", store.create_database() if store else directory / "journal.db"]
             self._journals = str(journals[1])
-            options, self._calls = [*ports, *journals], [*sidecar, "calls", *journals]
+            options, self._program = [*ports, *journals], sidecar
             options += ["--secret-key-file", shared_key_file(directory)] if store else []
             options += ["--workspace", files] if "workspace" in self.traits else []
             self.url, probe = f"http://127.0.0.1:{front}{mount}", f"{self.control}/readyz"
@@ -121,9 +121,15 @@ class Deployment:
 
     async def request_of(self, task, step):
         """Returns a step's stored request as text, or None while the store is down."""
-        command = [*self._calls, "--json", task, step]
+        command = [*self._program, "calls", "--store", self._journals, "--json", task, step]
         done = await asyncio.to_thread(subprocess.run, command, capture_output=True, check=False)
         return None if done.returncode else json.dumps(json.loads(done.stdout)["request"])
+
+    async def verdict_of(self, task):
+        """Returns what ``show`` says about a task's protection."""
+        command = [*self._program, "show", "--store", self._journals, "--json", task]
+        output = await asyncio.to_thread(subprocess.check_output, command)
+        return json.loads(output)["protection"]["verdict"]
 
     def recording(self, task):
         """Returns one of its tasks, with all that a test in an image needs to know about the agent."""

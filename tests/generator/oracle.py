@@ -2,6 +2,8 @@
 
 Fresh values differ between any two runs, so calls and results are compared by the labels of their values. A second
 check proves that each label had one value. Only ``_waits`` and ``_beats`` depend on how long anything took.
+
+Each allowance here is a sentence of the manual. A fault of the product belongs in ``known_failures.json``.
 """
 
 from __future__ import annotations
@@ -21,7 +23,10 @@ from tests.generator.programs import LONG_WAIT_S, REDIS, WORDS, uses
 SQL = ("insert", "transaction")
 COMMANDS = ("command", "order", "curl")
 COMMANDS_ARE_OBSERVED = os.geteuid() == 0 or not any(map(shutil.which, ("sudo", "doas", "newuidmap")))
+UNAWAITED = re.compile(r"(background|later)\.")
 UNAWAITED_CODER = re.compile(r"(background|later)\..*coder$")
+IN_FLIGHT = "unknown_effect"
+"""The reason of a review of an effect that a kill has interrupted."""
 SERVED_SHARE = 0.75
 """The events during a wait come after this share of it."""
 TICKS_S = 0.03
@@ -50,7 +55,7 @@ def judge(trial, alone):
     trial.visits |= {at: None for at in trial.visits if _shape(at) not in compared}
     checks = (
         _results, _visits, _calls, _keys, _outcomes, _outputs,
-        _preambles, _waits, _beats, _values, _runs, _clients, _files,
+        _preambles, _waits, _beats, _values, _runs, _clients, _files, _answers, _verdicts,
     )  # fmt: skip
     return [fault for check in checks for fault in check(trial, alone)]
 
@@ -234,9 +239,16 @@ def _visit_of(at):
 def _is_due(trial, at):
     if visit := _visit_of(at):
         return trial.visits.get(visit) is not None
-    if "later." in at and trial.happened & {"kill", "cancel"}:  # see "Work after the answer"
+    if "later." in at and _may_lose_late_work(trial, at):
         return False
     return trial.task_of(at).state == "COMPLETED"
+
+
+def _may_lose_late_work(trial, at):
+    """Work after the answer dies with its process, and may be refused beside another task's stopped run."""
+    later = at.partition("later.")[0] + "later"
+    is_killed = any(later in kill.lingering for kill in trial.kills)
+    return is_killed or (at in trial.crowded and bool(trial.happened & {"kill", "cancel"}))
 
 
 def _values(trial, _):
@@ -271,9 +283,46 @@ def _runs(trial, _):
 
 
 def _clients(trial, _):
-    """A client's request may fail only if the sidecar was killed or may have been without its store."""
-    excuses = {"kill", "outage", *(("pause", "quota") if trial.deployment.store else ())}
-    yield from (Fault("client", text) for text, happened in trial.errors if not happened & excuses)
+    """Only the sidecar's death breaks a client's connection, and only a lost store gets the client an error."""
+    stalls = ("pause", "quota") if trial.deployment.store else ()  # Postgres gives up on a stalled sidecar
+    for error in trial.errors:
+        if error.is_broken_connection:
+            is_allowed = error.met_dead_sidecar
+        else:
+            is_allowed = "store_unavailable" in error.text and error.happened & {"outage", *stalls}
+        if not is_allowed:
+            yield Fault("client", error.text)
+
+
+def _answers(trial, _):
+    """An operator who knows what the services have done can answer every review."""
+    for at, reason in trial.unanswered.items():
+        yield Fault("unanswered", f"the services' records do not answer the review {reason} of {at}")
+
+
+def _verdicts(trial, _):
+    """A task that is called protected has its outcome alone, with no review but for an effect in flight.
+
+    The other checks compare the outcomes. They allow a difference only for the causes that this one lists.
+    """
+    for tasks in trial.conversations:
+        for index, task in enumerate(tasks):
+            if task.verdict != "protected":
+                continue
+            costs = [f"the review {reason}" for reason in sorted(task.reviews - {IN_FLIGHT})]
+            if any(earlier.verdict != "protected" for earlier in tasks[:index]):
+                costs = [cost for cost in costs if cost != "the review stored_session"]  # their verdict warns
+            elif is_flagged_forgotten(task):
+                costs.append("the loss of its conversation")
+            if _has_repeated_unrecorded(trial, task):
+                costs.append("a repeat of an unrecorded step")
+            if costs:
+                yield Fault("verdict", f"{task.at} is called protected, but a kill has cost {', '.join(costs)}")
+
+
+def _has_repeated_unrecorded(trial, task):
+    own = (call.at for call in trial.calls if trial.task_of(call.at) is task and not trial.was_cut(call.at))
+    return any(count > 1 and _is_unrecorded(trial, at, trial.crowded) for at, count in Counter(own).items())
 
 
 def doubted_words(trial, task, review, requests):
@@ -311,9 +360,7 @@ def doubted_words(trial, task, review, requests):
             is_allowed = trial.questions[task.at, reason] < doubts.total()
         elif reason == "diverged" and mark.get("use") == MOVED:
             is_allowed = any(own[at]["do"] == "lock" for kill in trial.kills for at in kill.open if at in own)
-        elif (
-            reason == "diverged" and [each["do"] for each in words] == ["pay_pid"] and not _is_crowded(trial, task)
-        ):
+        elif reason == "diverged" and [each["do"] for each in words] == ["pay_pid"]:
             is_allowed = trial.kills and not trial.questions[words[0]["at"], reason]
             trial.questions[words[0]["at"], reason] += 1
         else:
@@ -348,11 +395,6 @@ def _fits(word, label):
     return label.startswith("RUN") and word["do"] == "order"
 
 
-def _is_crowded(trial, task):
-    """Whether effects that no task awaits may wait behind a task's ``pay_pid``, and be held with it."""
-    return uses(task.words, "pay_pid") and uses([*trial.words.values()], "background", "later")
-
-
 def _may_need_review(word, kill):
     """The table "What a kill costs", for a word that was open at a kill."""
     if word["do"] in REDIS:  # see ``_cut_writes``
@@ -375,16 +417,13 @@ def _is_rarer_reason(trial, task, reason):
         return _follows_unreplayable(trial, task)
     if reason == "workspace":  # a change just before the host's death, or those of a task that is in review
         return any(kill.whom == "both" for kill in trial.kills) or trial.questions.total() > 0
-    if reason == "unknown_origin":  # the hook doubts work that a task does not await
-        return uses([each.words for each in trial.tasks.values()], "background", "later")
+    if reason == "unknown_origin":  # an effect that no task awaits, beside another task
+        return any(UNAWAITED.search(at) and _is_effect(trial, at) for at in trial.crowded)
     is_audited = "audit" in trial.deployment.traits and trial.deployment.is_polled  # "Other routes of the agent"
     if reason == "open_question":  # a re-run that was given up counts as one that may have asked again
         return is_audited or _tool_has_asked(trial, task) or _was_stopped_in_a_process_that_stays(trial, task)
-    # A re-run may end before work that outlasts its task.
     return reason == "diverged" and (
         is_audited
-        or uses(task.words, "later")
-        or _is_crowded(trial, task)
         or any(check(trial, task) for check in (_tool_has_asked, _has_forgotten, _has_redone, _has_lost_command))
     )
 
@@ -397,9 +436,20 @@ def _was_stopped_in_a_process_that_stays(trial, task):
 
 
 def _is_unreplayable(trial, task):
-    return _tool_has_asked(trial, task) or (
-        bool(trial.kills) and (uses(task.words, "pay_pid") or _has_unrecorded(trial, task, trial.crowded))
-    )
+    if _tool_has_asked(trial, task):
+        return True
+    has_obstacle = uses(task.words, "pay_pid") or _has_unrecorded(trial, task, trial.crowded)
+    return bool(trial.kills) and (has_obstacle or _has_late_effect(trial, task))
+
+
+def _has_late_effect(trial, task):
+    """Whether a task has begun an effect after its answer before a kill. A replay would repeat it."""
+    begun = (at for kill in trial.kills for at in kill.begun if trial.task_of(at) is task)
+    return any("later." in at and _is_effect(trial, at) for at in begun)
+
+
+def _is_effect(trial, at):
+    return WORDS[trial.words[at]["do"]].call == "effect"
 
 
 def _is_unrecorded(trial, at, crowded):
@@ -440,7 +490,11 @@ def _tool_has_asked(trial, task):
 
 def _has_forgotten(trial, task):
     """Whether a task is flagged as having lost its conversation, and an earlier task could not be replayed."""
-    return any(key.endswith("/forgotten") for key in task.metadata) and _follows_unreplayable(trial, task)
+    return is_flagged_forgotten(task) and _follows_unreplayable(trial, task)
+
+
+def is_flagged_forgotten(task):
+    return any(key.endswith("/forgotten") for key in task.metadata)
 
 
 def _follows_unreplayable(trial, task):

@@ -9,9 +9,11 @@ import pytest
 from tests.generator.bench import Options, bench_in
 from tests.generator.deployment import LANGUAGES
 from tests.generator.keys import NO_REDIS
+from tests.generator.oracle import Fault
 from tests.generator.programs import REDIS, TRAITS, VOCABULARY, generate, traits_of, uses, walk
 
 EXAMPLES = [json.loads(path.read_text()) for path in sorted(Path(__file__).with_name("examples").glob("*.json"))]
+KNOWN = json.loads(Path(__file__).with_name("known_failures.json").read_text())
 SEEDS = {"python": 4, "node": 24}
 COUNT = 11
 
@@ -28,11 +30,39 @@ pytestmark = [
 async def test_programs_behave_as_they_do_alone(tmp_path, language):
     async with bench_in(tmp_path, Options(language)) as bench:
         examples = [each for each in EXAMPLES if not (NO_REDIS and uses(each, *REDIS))]
+        known = [failure["program"] for failure in KNOWN if language in failure["languages"]]
         for program in [*examples, *generate(SEEDS[language], COUNT, without=REDIS)]:
+            if program in known:
+                continue
             verdict = await bench.run(program)
             assert not verdict.faults, "\n".join([*verdict.trial.timeline, verdict.report(bench.options)])
     if NO_REDIS:
         pytest.skip(f"all programs pass, except that those with Redis were left out: {NO_REDIS}")
+
+
+@pytest.mark.parametrize(
+    ("failure", "language"),
+    [
+        pytest.param(
+            failure,
+            language,
+            id=f"{failure['name']}-{language}",
+            marks=pytest.mark.xfail(reason=failure["cause"], raises=Fault, strict=True),
+        )
+        for failure in KNOWN
+        for language in failure["languages"]
+    ],
+)
+async def test_a_known_failure_has_only_its_listed_faults(tmp_path, failure, language):
+    """It fails for any other fault, and also once the program passes: then remove it from the list."""
+    if NO_REDIS and uses(failure["program"], *REDIS):
+        pytest.skip(NO_REDIS)
+    async with bench_in(tmp_path, Options(language)) as bench:
+        verdict = await bench.run(failure["program"])
+    report = "\n".join([*verdict.trial.timeline, verdict.report(bench.options)])
+    assert {fault.kind for fault in verdict.faults} <= {*failure["faults"]}, report
+    if verdict.faults:
+        raise verdict.faults[0]
 
 
 def test_the_seeds_are_fixed_and_use_every_word_and_event():

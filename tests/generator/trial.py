@@ -35,7 +35,13 @@ class RpcError(Exception):
 
 @dataclass
 class Task:
-    """A task as its client sees it. ``is_cut`` says that the client or the operator has tried to end it."""
+    """A task as its client and the operator see it.
+
+    Attributes:
+        is_cut: the client or the operator has tried to end it.
+        reviews: the reasons of its reviews.
+        verdict: that of ``show``, if a kill may have cost its conversation something.
+    """
 
     at: str
     words: list
@@ -48,6 +54,8 @@ class Task:
     artifacts: list = field(default_factory=list)
     is_cut: bool = False
     must_end_as: str = ""
+    reviews: set = field(default_factory=set)
+    verdict: str = ""
 
 
 @dataclass
@@ -55,12 +63,24 @@ class Kill:
     """The labels of the words that the agent had begun, and of those among them that it had not finished.
 
     ``crowded`` is ``Trial.crowded`` at that moment, without the words of tasks that had ended.
+    ``lingering`` has the ``later`` words whose work had not ended.
     """
 
     whom: str
     begun: set = field(default_factory=set)
     open: set = field(default_factory=set)
     crowded: set = field(default_factory=set)
+    lingering: set = field(default_factory=set)
+
+
+@dataclass(frozen=True)
+class ClientError:
+    """A client's failed request, with the names of the events up to then."""
+
+    text: str
+    is_broken_connection: bool
+    met_dead_sidecar: bool
+    happened: frozenset
 
 
 @dataclass
@@ -88,7 +108,7 @@ class Trial:
         unanswered: by task, the reason of a review that the services' records could not answer.
         crowded: the labels of the words that the agent was running during a turn of another conversation.
         happened: the names of the events so far.
-        errors: the failures of the clients' requests, each with ``happened`` at that time.
+        errors: the failures of the clients' requests.
         faults: what went wrong in a way that has stopped the run.
     """
 
@@ -104,9 +124,8 @@ class Trial:
         self.spans, self.preambles, self._given_up = defaultdict(list), defaultdict(set), set()
         self._open, self._fired, self._needed = set(), {}, []
         self._lingering, self._running, self._in_turn, self.crowded = set(), set(), set(), set()
-        # After work that has outlasted any task, no earlier turn is replayed: docs/internals/conversations.md.
         self._stores_answers = any(each.get("stores") for each in self.words.values())
-        self._shares_contexts = self._stores_answers or not (uses(program, "later") and uses(program, "kill"))
+        self._sidecar_kills = self._sidecar_restarts = 0
         self.questions, self.unanswered, self._doubted = Counter(), {}, {}
         self.keys, self._redis = {}, services.redis if uses(program, *REDIS) else None
         assert self._redis or not uses(program, *REDIS), keys.NO_REDIS
@@ -156,7 +175,20 @@ class Trial:
         self.keys = await self._keys()
         self.calls += await self._services.rows(self.run)
         self.calls += [Call(at, seen, "done") for at, seen in keys.writes(self.keys, self.words)]
+        if self.kills and not self.faults:
+            await self._read_verdicts()
         return self
+
+    async def _read_verdicts(self):
+        """Asks only about the conversations in which the oracle may allow a cost, since each needs a process."""
+        has_background = {self.task_of(at).at for at in self.crowded if oracle.UNAWAITED.search(at)}
+        for tasks in self.conversations:
+            if any(
+                task.reviews or oracle.is_flagged_forgotten(task) or task.at in has_background for task in tasks
+            ):
+                for task in (task for task in tasks if task.id):
+                    task.verdict = await self.deployment.verdict_of(task.id)
+                    self._log(f"verdict: {task.at} is {task.verdict}")
 
     async def _keys(self):
         return await self._redis.keys(self.run) if self._redis else {}
@@ -328,6 +360,7 @@ class Trial:
         async def recover():
             if event["whom"] != "agent":
                 await self.deployment.restart(self._web)
+                self._sidecar_restarts += 1
             self._killing.release()
 
         await self._killing.acquire()
@@ -337,10 +370,12 @@ class Trial:
         self.kills.append(kill := Kill(event["whom"]))
         if event.get("midnight"):
             self.deployment.change_date()
+        self._sidecar_kills += kill.whom != "agent"
         await self.deployment.kill(kill.whom)
         self._read_notes()
         kill.begun, kill.open = {at for what, at in self.notes if what == "begin"}, set(self._open)
         kill.crowded = {at for at in self.crowded if self.task_of(at).state not in ENDED}
+        kill.lingering = set(self._lingering)
         self._lingering.clear()
         self._spawn(recover())
 
@@ -352,12 +387,13 @@ class Trial:
         while not task.id:
             await asyncio.sleep(0.01)
         while task.state not in ENDED:
+            restarts = self._sidecar_restarts
             try:
                 answer = await self._rpc("CancelTask", {"id": task.id})
             except (RpcError, aiohttp.ClientError) as error:
                 if "-32002" in str(error):  # it has ended
                     return
-                await self._failed("CancelTask", error)
+                await self._failed("CancelTask", error, restarts)
             else:
                 task.must_end_as = answer["status"]["state"].removeprefix("TASK_STATE_")
                 task.must_end_as = task.must_end_as if task.must_end_as in ENDED else ""
@@ -386,7 +422,6 @@ class Trial:
             self._read_notes()
             while self._stores_answers and self._is_lingering():  # the client reads the answer
                 await asyncio.sleep(0.01)
-            context = context if self._shares_contexts else {"contextId": secrets.token_hex(8)}
             said, answered = {"at": task.at, "words": _for_the_agent(task.words)}, []
             for turn in itertools.count(1):
                 self._read_notes()
@@ -411,6 +446,7 @@ class Trial:
         message |= {"parts": [{"text": json.dumps(said)}]} | ({"taskId": task.id} if task.id else {})
         is_sent = bool(task.must_end_as)
         while True:
+            restarts = self._sidecar_restarts
             try:
                 if not is_sent:
                     async for event in self._send(message):
@@ -428,7 +464,7 @@ class Trial:
                         status = await self._get(task)
                     if task.state in ENDED:
                         return status
-                await self._failed(f"{said['at']}", error)
+                await self._failed(said["at"], error, restarts)
 
     async def _get(self, task):
         found = await self._rpc("GetTask", {"id": task.id})
@@ -460,11 +496,14 @@ class Trial:
                 if line.startswith(b"data:"):
                     yield _result(line[5:])
 
-    async def _failed(self, what, error):
+    async def _failed(self, what, error, restarts):
+        """Notes the failure of a request that began after so many restarts of the sidecar."""
         text = f"{what}: {type(error).__name__}: {error}"
+        is_broken = not isinstance(error, RpcError)
+        failure = ClientError(text, is_broken, self._sidecar_kills > restarts, frozenset(self.happened))
         is_limited = self.deployment.is_alone and "rate limited" in text  # the sidecar answers polls by itself
-        if not is_limited and text not in (each for each, _ in self.errors):
-            self.errors.append((text, set(self.happened)))
+        if not is_limited and failure not in self.errors:
+            self.errors.append(failure)
             self.timeline.append(f"{time.monotonic() - self._began:7.2f} client: {text}")
         await asyncio.sleep(2 * POLL_S)
 
@@ -483,7 +522,10 @@ class Trial:
                         await self._answer(task, review)
 
     async def _answer(self, task, review):
-        """Answers an allowed review from the services' records. If they do not tell how, the task is failed."""
+        """Answers an allowed review from the services' records, and lets a task go on if it names no call.
+
+        If the records do not answer it, that is a fault. The task is then failed, so that the trial ends.
+        """
         review.pop("advice", None)
         with suppress(RpcError):
             await self._get(task)  # for its notices
@@ -494,13 +536,18 @@ class Trial:
             if None in requests.values():
                 return
             self.reviews.append(review)
+            task.reviews.update(mark.get("reason", review["reason"]) for mark in review.get("effects") or [{}])
             self._log(f"review: {task.at} {json.dumps(review)}")
             self._doubted[key] = oracle.doubted_words(self, task, review, requests)
         answers = {call.at: call.answer for call in [*self.calls, *await self._services.rows(self.run)]}
         truths, stored = {}, await self._keys()
         for step, words in self._doubted[key].items():
-            is_redis = len(words) == 1 and "doubted" in words[0]
-            truths[step] = keys.truth(words[0], stored, self.words) if is_redis else _truth(task, words, answers)
+            if len(words) == 1 and "doubted" in words[0]:
+                truths[step] = keys.truth(words[0], stored, self.words)
+            elif step.startswith("call-"):
+                truths[step] = _truth(task, words, answers)
+            elif step:
+                truths[step] = []
         order = {"task": task.id, "action": "fail", "why": "the operator cannot tell", "by": "generator"}
         if all(each is not None for each in truths.values()):
             done = {step: each[0] for step, each in truths.items() if each}
