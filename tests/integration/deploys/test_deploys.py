@@ -46,12 +46,13 @@ class Project(Local):
         self.gate.touch()
         self.program = [sys.executable, self.file, stage.directory, world.url]
 
-    async def start(self, *options):
+    async def start(self, *options, before=()):
         stage = self.stage
-        self.sidecar = Launched(stage.directory, "launched", self.program, ["--store", stage.store_url, *options])
+        options = ["--store", stage.store_url, *options]
+        self.sidecar = Launched(stage.directory, "launched", self.program, options, before)
         stage.processes.append(self.sidecar)
         stage.ready_s = SLOW_S
-        await stage.ready()
+        await stage.ready(self.sidecar)
 
     def edit(self, old, new):
         assert old in self.file.read_text()
