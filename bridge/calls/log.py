@@ -11,13 +11,14 @@ from typing import Any, Final
 from bridge.calls.identity.keys import Effect
 from bridge.calls.services.apis import MODELS, is_model_path
 from bridge.calls.spend import Cost, PriceList, Spend, cost_of
+from bridge.calls.stored.bodies import Intent, Miss
 from bridge.calls.stored.commands import result_in
 from bridge.calls.stored.ledger import CallPhase, step_of
 from bridge.calls.stored.requests import StoredRequest, StoredRequests, diff
 from bridge.errors import BridgeError
 from bridge.journal import Entry, Kind
 from bridge.jsontext import Json, parse_stored
-from bridge.step_kinds import StepKind, kind_of_entry
+from bridge.step_kinds import StepKind
 
 _UNREADABLE: Final = (BridgeError, AttributeError, TypeError, LookupError, ValueError)
 
@@ -66,7 +67,7 @@ class CallRow:
     duration_ms: int | None = None
     tokens: tuple[int, int] | None = None
     cost: Cost | None = None
-    miss: Json | None = None
+    miss: Miss | None = None
     api: str = ""
     exit_status: int | None = None
     kind: StepKind = StepKind.HTTP
@@ -96,7 +97,7 @@ class CallRow:
             "status": self.status or None, "problem": self.problem or None, "duration_ms": self.duration_ms,
             "tokens": self.tokens and {"input": self.tokens[0], "output": self.tokens[1]}, "usd": cost,
             **({} if self.exit_status is None else {"exit_status": self.exit_status}),
-            "miss": self.miss and {"nearest": step_of(self.miss["nearest"]), "paths": self.miss["paths"]},
+            "miss": self.miss and {"nearest": step_of(self.miss.nearest), "paths": self.miss.paths},
         }  # fmt: skip
 
 
@@ -132,11 +133,11 @@ class CallLog:
         """Returns the ``diff`` from a miss's nearest recording, or only its places if a request is not stored."""
         if row.miss is None:
             return []
-        nearest = self._tries.get(row.miss["nearest"])
+        nearest = self._tries.get(row.miss.nearest)
         old, new = nearest and self.request(nearest), self.request(row)
         api = "" if row.is_effect else row.api
         return (diff(old.steady(api), new.steady(api)) if old and new else []) or [
-            f"@ {each}" for each in row.miss["paths"]
+            f"@ {each}" for each in row.miss.paths
         ]
 
     def _apply(self, entry: Entry, text: bytes) -> None:
@@ -145,7 +146,7 @@ class CallLog:
         self.spend.apply(entry.at, body)
         phase = body["phase"]
         if phase in (CallPhase.INTENT, CallPhase.HELD):
-            row = self._tries[body["call"]] = _begun(entry, body)
+            row = self._tries[body["call"]] = _begun(entry, Intent.of(body))
             self.rows += [] if "copied" in body else [row]  # a fork lists only the calls that it has made
         elif phase == CallPhase.EFFECT:
             self._tries[body["call"]].is_effect = True
@@ -178,14 +179,14 @@ class CallLog:
         return row
 
 
-def _begun(entry: Entry, body: Mapping[str, Any]) -> CallRow:
-    is_held = body["phase"] == CallPhase.HELD
-    is_command = kind_of_entry(body) is StepKind.COMMAND and body.get("effect") == Effect.REPEATABLE
-    source = Source.HELD if is_held else Source.MISSED if "miss" in body else Source.LIVE
+def _begun(entry: Entry, intent: Intent) -> CallRow:
+    is_held = intent.phase == CallPhase.HELD
+    is_command = intent.kind is StepKind.COMMAND and intent.effect == Effect.REPEATABLE
+    source = Source.HELD if is_held else Source.MISSED if intent.miss else Source.LIVE
     return CallRow(
-        entry.seq, body["call"], body["run"], entry.at, source, body["label"], body["target"],
-        body.get("model", ""), body["api"] in MODELS if "api" in body else is_model_path(body["label"]),
-        "effect" in body and not is_command, "" if is_command else body.get("idempotency_key", ""), entry.seq,
-        problem=f"not sent: {body['reason']}" if is_held else "no answer", miss=body.get("miss"),
-        api=body.get("api", ""), kind=kind_of_entry(body), outdated=tuple(body.get("outdated", ())),
+        entry.seq, intent.call, intent.run, entry.at, source, intent.label, intent.target, intent.model,
+        intent.api in MODELS if intent.api else is_model_path(intent.label),
+        bool(intent.effect) and not is_command, "" if is_command else intent.idempotency_key, entry.seq,
+        problem=f"not sent: {intent.reason}" if is_held else "no answer", miss=intent.miss, api=intent.api,
+        kind=intent.kind, outdated=tuple(intent.outdated),
     )  # fmt: skip

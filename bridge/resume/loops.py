@@ -24,12 +24,14 @@ from typing import Any, Final
 from bridge.a2a.task.journal_fold import message_of
 from bridge.calls.content.streams import decoded, events_of
 from bridge.calls.identity.credentials import REDACTED
+from bridge.calls.stored.bodies import Intent
 from bridge.calls.stored.deltas import Delta, DeltaWriter, Text, text_at
 from bridge.calls.stored.ledger import CallPhase, content_of
 from bridge.calls.stored.requests import StoredRequests
 from bridge.journal import Kind
 from bridge.jsontext import Json, object_at
 from bridge.resume.transcript import Reply, Transcript
+from bridge.step_kinds import StepKind
 
 CLEAR, SEALED, MISSING, OTHER = "clear", "sealed", "missing", "other"
 _WORD: Final = re.compile(r"\b[^\W\d_]+\b")
@@ -168,7 +170,7 @@ class TaskLoops:
         self._requests.apply(position, body)
         phase, known = body["phase"], self._calls.get(body["call"])
         if phase == CallPhase.INTENT:
-            self._apply_intent(position, body)
+            self._apply_intent(position, Intent.of(body))
         elif phase == CallPhase.RESUME:
             self.skipped.update(body.get("skipped", ()))
         elif phase == CallPhase.ANSWER and known is not None:
@@ -184,25 +186,25 @@ class TaskLoops:
         elif phase == CallPhase.FOLLOWED and known is not None:  # the agent has gone on without its answer
             del self._calls[known.call]
 
-    def _apply_intent(self, position: int, body: Mapping[str, Any]) -> None:
-        self._calls.pop(body.get("replaces", 0), None)
-        checkpoint = body.get("checkpoint")
-        if "exact" in body:
-            self._exact[position], self._digests[position] = body["exact"]
-        is_redacted = checkpoint is None and body.get("kind") == "model"
-        if checkpoint == CLEAR or "exact" in body:
-            self._add_call(position, body)
-        elif is_redacted and "body" in body.get("request", ()):
+    def _apply_intent(self, position: int, intent: Intent) -> None:
+        self._calls.pop(intent.replaces, None)
+        if intent.exact is not None:
+            self._exact[position], self._digests[position] = intent.exact
+        is_redacted, request = not intent.checkpoint and intent.kind is StepKind.MODEL, intent.request or {}
+        if intent.checkpoint == CLEAR or intent.exact is not None:
+            self._add_call(position, intent, request["line"])
+        elif is_redacted and "body" in request:
             self._redacted_turns.add(self.turn)
-            if self.request(self._add_call(position, body)) is None:  # it holds no conversation
-                del self._calls[body["call"]]
-        elif is_redacted or checkpoint in (SEALED, MISSING):
+            if self.request(self._add_call(position, intent, request["line"])) is None:  # it is no conversation
+                del self._calls[intent.call]
+        elif is_redacted or intent.checkpoint in (SEALED, MISSING):
             self._turns_without.add(self.turn)
 
-    def _add_call(self, position: int, intent: Mapping[str, Any]) -> ModelCall:
-        line = intent["request"]["line"].partition("?")[0]
-        marks = "signed" in intent, "spliced" in intent, "has_token" in intent
-        call = self._calls[intent["call"]] = ModelCall(intent["call"], position, line, self.turn, *marks)
+    def _add_call(self, position: int, intent: Intent, line: str) -> ModelCall:
+        marks = intent.signed, intent.spliced, intent.has_token
+        call = self._calls[intent.call] = ModelCall(
+            intent.call, position, line.partition("?")[0], self.turn, *marks
+        )
         return call
 
     def request(self, call: ModelCall) -> Transcript | None:

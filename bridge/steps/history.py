@@ -14,6 +14,7 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity.keys import Effect
+from bridge.calls.stored.bodies import Intent, Result
 from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, CallPhase, step_of
 from bridge.journal import Kind
 from bridge.jsontext import Json
@@ -152,7 +153,7 @@ class History:
         """Applies an entry that was written before this object was made, with its ``sealed`` members opened."""
         self._note_act(position, kind, body)
         if kind is Kind.CALL and body["phase"] in (CallPhase.INTENT, CallPhase.HELD):
-            self._apply_intent(position, body, at)
+            self._apply_intent(position, Intent.of(body), at, is_refused="status" in body)
         elif kind is Kind.CALL and body["phase"] == CallPhase.OVERRULED:
             self.is_overruled = True
         elif kind is Kind.CALL and body["phase"] == CallPhase.RESUME:
@@ -223,50 +224,50 @@ class History:
         self._drawn = {call: ({}, server_ids) for call, (_, server_ids) in self._drawn.items()}
         self._resumes_at = position
 
-    def _apply_intent(self, position: int, body: Mapping[str, Any], at: int) -> None:
-        self._note_ids(body)
-        before, begun = self._open.get(body["call"]), Recording.of(body)
+    def _apply_intent(self, position: int, intent: Intent, at: int, *, is_refused: bool) -> None:
+        self._note_ids(intent)
+        before, begun = self._open.get(intent.call), Recording.of(intent)
         self._open[begun.call] = begun
-        if before is not None and "status" in body:
+        if before is not None and is_refused:
             begun.refused_at = before.answer_at or before.refused_at
         self.targets.add(begun.target)
         self._starting_over.difference_update([begun.target] if begun.session and not begun.is_optional else ())
         self._last_made = max(self._last_made, begun.call)
-        self.outdate(body.get("outdated", ()))
+        self.outdate(intent.outdated)
         self._turn_ms = at if self._turn_ms is None else self._turn_ms
         begun.asked_at, begun.asked_ms, begun.offset_ms = position, at, at - self._turn_ms
-        if (retried := self._open.get(body.get("retries", 0))) is not None:
+        if (retried := self._open.get(intent.retries)) is not None:
             retried.is_retried = True
             self._close_if_retried(retried)
         self._contexts.update(begun.message_ids[1:])
         if begun.is_copied and begun.effect.guarded:
             self._originals_targets.add(begun.target)
-        if (replaced := self._open.get(body.get("replaces", 0))) is not None:
+        if (replaced := self._open.get(intent.replaces)) is not None:
             replaced.replaced, replaced.shares_key = True, replaced.idempotency_key == begun.idempotency_key
         if begun.run == self.run:
-            self._note_intent(body)
+            self._note_intent(intent)
             self._drop_last_answered()
             self.note_miss(begun.nearest)
             return
         self._note_earlier_run(begun)
-        self.varying.update(body.get("varying", ()))
-        ids = {} if self._resumes_at else body.get("ids", {})
+        self.varying.update(intent.varying)
+        ids = {} if self._resumes_at else intent.ids
         for key, value in ids.items():
             self.ids.setdefault(key, value)
-        if ids or "server_ids" in body:
-            self._drawn.setdefault(begun.call, (ids, body.get("server_ids", {})))
-        if begun.nearest and body["phase"] == CallPhase.INTENT:
+        if ids or intent.server_ids:
+            self._drawn.setdefault(begun.call, ({**ids}, {**intent.server_ids}))
+        if begun.nearest and intent.phase == CallPhase.INTENT:
             self._superseded_before = begun.run
 
-    def _note_ids(self, intent: Mapping[str, Any]) -> None:
-        varying, server_ids = intent.get("varying", ()), intent.get("server_ids", {})
-        if intent["run"] == self.run:
-            if (tried := self._open.get(intent["call"])) and tried.run != self.run and tried.is_open_effect:
+    def _note_ids(self, intent: Intent) -> None:
+        varying, server_ids = intent.varying, intent.server_ids
+        if intent.run == self.run:
+            if (tried := self._open.get(intent.call)) and tried.run != self.run and tried.is_open_effect:
                 self.replaced_ids.note(server_ids.values(), tried)
-        elif intent["phase"] == CallPhase.INTENT:
-            self.replaced_ids.sent |= ids_in(repr([varying, server_ids, intent.get("ids")]))
-            if "copied" not in intent or "owed" in intent["copied"]:  # a fork is another task, a retry is not
-                self.server_ids = server_ids | self.server_ids
+        elif intent.phase == CallPhase.INTENT:
+            self.replaced_ids.sent |= ids_in(repr([varying, server_ids, intent.ids]))
+            if intent.copied is None or "owed" in intent.copied:  # a fork is another task, a retry is not
+                self.server_ids = {**server_ids} | self.server_ids
 
     def _note_earlier_run(self, begun: Recording) -> None:
         self.last_ms = begun.asked_ms
@@ -285,9 +286,6 @@ class History:
 
     def _apply_later(self, recording: Recording, position: int, body: Mapping[str, Any], at: int) -> None:
         phase = body["phase"]
-        if phase == CallPhase.REPLAYED:
-            recording.parent, self._last_made = body.get("parent", 0), max(self._last_made, recording.call)
-            self.replaced_ids.note(body.get("varying", ()) if body["run"] == self.run else (), recording)
         if phase == CallPhase.EFFECT:
             self._apply_escalation(recording)
         elif phase == CallPhase.AGENT:
@@ -300,18 +298,25 @@ class History:
             recording.note_followed(body)
             if recording.run == self.run and recording.waited_ms is not None:
                 recording.delivery = Delivery.SEEN if recording.saw_stream else Delivery.ABANDONED
-        elif phase == CallPhase.REPLAYED and "failure" in body:
-            recording.run = body["run"]
-            if recording.run == self.run:
-                self.inherit(
-                    recording, body.get("session", ""), body.get("own_key", ""), body.get("message_ids", ())
-                )
-                self.note_failed_again(recording)
-                self._close_if_retried(recording)
+        elif phase == CallPhase.REPLAYED:
+            self._apply_replay(recording, position, Result.of(body))
         else:
+            result = Result.of(body)
             if phase in (CallPhase.ANSWER, CallPhase.FAILED):
-                recording.ended_ms, recording.encloses = at, body.get("encloses", 0)
-            self._apply_outcome(recording, position, body)
+                recording.ended_ms, recording.encloses = at, result.encloses
+            self._apply_outcome(recording, position, result)
+
+    def _apply_replay(self, recording: Recording, position: int, replay: Result) -> None:
+        recording.parent, self._last_made = replay.parent, max(self._last_made, recording.call)
+        self.replaced_ids.note(replay.varying if replay.run == self.run else (), recording)
+        if not replay.failure:
+            self._apply_outcome(recording, position, replay)
+            return
+        recording.run = recording.run if replay.run is None else replay.run
+        if recording.run == self.run:
+            self.inherit(recording, replay.session, replay.own_key, replay.message_ids)
+            self.note_failed_again(recording)
+            self._close_if_retried(recording)
 
     def _apply_escalation(self, recording: Recording) -> None:
         recording.effect = Effect.ONCE
@@ -327,34 +332,34 @@ class History:
         body = {"phase": CallPhase.EFFECT, "call": recording.call, "target": recording.target}
         return body | {"label": recording.label} | ({} if recording.in_flight else {"has_ended": True})
 
-    def _note_intent(self, body: Mapping[str, Any]) -> None:
-        if Effect(body.get("effect", "")).guarded and "replaces" not in body:
-            self._last_effect_at = max(self._last_effect_at, body["call"])
+    def _note_intent(self, intent: Intent) -> None:
+        if Effect(intent.effect).guarded and not intent.replaces:
+            self._last_effect_at = max(self._last_effect_at, intent.call)
 
-    def _apply_outcome(self, recording: Recording, position: int, body: Mapping[str, Any]) -> None:
-        phase = body["phase"]
+    def _apply_outcome(self, recording: Recording, position: int, result: Result) -> None:
+        phase = result.phase
         recording.in_flight = False
         if phase == CallPhase.FAILED:
-            recording.outcome = Outcome.UNKNOWN if body.get("unknown") else Outcome.FAILED
+            recording.outcome = Outcome.UNKNOWN if result.unknown else Outcome.FAILED
             recording.answer_at = 0
-            recording.note_failure(position, body.get("status", 0), body.get("ends"), body.get("reason", ""))
+            recording.note_failure(position, result.status, result.ends, result.reason)
             recording.is_followed |= self._is_complete
-            if "hides_try" in body:
+            if result.hides_try:
                 self.note_hidden_try(recording)
             return
-        recording.run = body.get("run", recording.run)
-        if phase == CallPhase.ANSWER and "omitted" not in body:
+        recording.run = recording.run if result.run is None else result.run
+        if phase == CallPhase.ANSWER and result.is_stored:
             recording.outcome, recording.answer_at = Outcome.ANSWERED, position
-            recording.later_caller_keys = body.get("caller_keys", ())
-            recording.is_late = "late" in body or "optional" in body
+            recording.later_caller_keys = result.caller_keys
+            recording.is_late = result.late or result.optional
         if recording.run != self.run:
             self._note_effect(recording)
             return
         if phase == CallPhase.REPLAYED:
-            self.inherit(recording, body.get("session", ""), body.get("own_key", ""), body.get("message_ids", ()))
+            self.inherit(recording, result.session, result.own_key, result.message_ids)
             self.use_up_inside(recording)
-        undelivered = recording.effect and (phase == CallPhase.ANSWER or body.get("awaits_delivery"))
-        recording.in_flight = bool(undelivered) and "omitted" in body
+        undelivered = recording.effect and (phase == CallPhase.ANSWER or result.awaits_delivery)
+        recording.in_flight = bool(undelivered) and not result.is_stored
         if phase == CallPhase.DELIVERED or (recording.outcome is not Outcome.ANSWERED and not undelivered):
             del self._open[recording.call]
         elif not undelivered and self._last_answered != recording.call:
@@ -867,7 +872,7 @@ class History:
             body |= {"effect": call.effect, "idempotency_key": key}
             if earlier is not None and key == earlier.idempotency_key and earlier.key_run != self.run:
                 body["key_run"] = earlier.key_run
-            self._note_intent(body)
+            self._note_intent(Intent.of(body))
         if (old := self.old_session(call)) is not None and old.id == UNKNOWN:
             old = None
         elif old is not None and not call.is_optional:

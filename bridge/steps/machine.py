@@ -18,6 +18,7 @@ from math import inf
 from typing import Any, Final
 
 from bridge.calls.identity.keys import Effect
+from bridge.calls.stored.bodies import Intent
 from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, UNKNOWN_EFFECT, CallPhase, step_of
 from bridge.jsontext import Json
 from bridge.step_kinds import StepKind
@@ -475,7 +476,7 @@ class Machine:
             intent |= {"because": objection} if (objection := self._objection(request, facts)) else {}
             yield do.Hold(request, [intent | self._held_members(request.hold, facts)])
             return
-        request.phase, request.own, request.asked_ms = Phase.SENT, Recording.of(intent), facts.now_ms
+        request.phase, request.own, request.asked_ms = Phase.SENT, Recording.of(Intent.of(intent)), facts.now_ms
         request.in_doubt = earlier is not None and bool(step.effect) and earlier.outcome is not Outcome.FAILED
         is_unseen = earlier is not None and (earlier.run != history.run or earlier.hides_try)
         request.hides_try = request.in_doubt and is_unseen and step.effect.guarded

@@ -8,9 +8,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from bridge.calls.identity.keys import Effect
+from bridge.calls.stored.bodies import Intent, Miss
 from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, is_server_failure
 from bridge.jsontext import Json
-from bridge.step_kinds import StepKind, kind_of_entry
+from bridge.step_kinds import StepKind
 from bridge.steps.model import Delivery, Ending, Outcome, Step
 
 HUNG_UP: Final = "the agent hung up"
@@ -136,38 +137,38 @@ class Recording:
     refused_at: int = 0
 
     @classmethod
-    def of(cls, intent: Mapping[str, Any]) -> Recording:
+    def of(cls, intent: Intent) -> Recording:
         """Returns the recording that an ``intent`` or ``held`` entry begins."""
-        key, reason = intent["key"], intent.get("reason", "")
+        miss, copied = intent.miss or Miss(), intent.copied or {}
         return cls(
-            intent["call"],
-            intent["run"],
-            intent["target"],
-            intent["label"],
-            key,
-            intent.get("masked_key", key),
-            Effect(intent.get("effect", "")),
-            intent.get("idempotency_key", ""),
-            Outcome.HELD if reason in (DIVERGED, SESSION_LOST) else Outcome.UNKNOWN,
-            intent.get("header_keys"),
-            intent.get("caller_keys"),
-            intent.get("key_run", intent["run"]),
-            nearest=intent.get("miss", {}).get("nearest", 0),
-            held_for=reason,
-            session=intent.get("session", ""),
-            origin=intent.get("origin", ""),
-            message_ids=intent.get("message_ids", ()),
+            intent.call,
+            intent.run,
+            intent.target,
+            intent.label,
+            intent.key,
+            intent.masked_key or intent.key,
+            Effect(intent.effect),
+            intent.idempotency_key,
+            Outcome.HELD if intent.reason in (DIVERGED, SESSION_LOST) else Outcome.UNKNOWN,
+            intent.header_keys,
+            intent.caller_keys,
+            intent.run if intent.key_run is None else intent.key_run,
+            nearest=miss.nearest,
+            held_for=intent.reason,
+            session=intent.session,
+            origin=intent.origin,
+            message_ids=intent.message_ids,
             in_flight=True,
-            is_copied="copied" in intent,
-            is_owed="owed" in intent.get("copied", ()),
-            first_sent_ms=intent.get("copied", {}).get("at", 0),
-            is_withheld="withheld" in intent,
-            tries=intent.get("tries", 1),
-            parent=intent.get("parent", 0),
-            is_optional="optional" in intent,
-            kind=kind_of_entry(intent),
-            outline=intent.get("outline") if reason == DIVERGED else None,
-            miss_paths=intent.get("miss", {}).get("paths", ()),
+            is_copied=intent.copied is not None,
+            is_owed="owed" in copied,
+            first_sent_ms=copied.get("at", 0),
+            is_withheld=intent.withheld,
+            tries=intent.tries,
+            parent=intent.parent,
+            is_optional=intent.optional,
+            kind=intent.kind,
+            outline=intent.outline if intent.reason == DIVERGED else None,
+            miss_paths=miss.paths,
         )
 
     @property

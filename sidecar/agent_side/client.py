@@ -19,6 +19,7 @@ from typing import Any, ParamSpec, TypeVar, get_type_hints
 
 import msgspec
 
+from sidecar.agent_side.orders import Call, Order
 from sidecar.agent_side.tree import ProcessTree
 from sidecar.errors import ConfigError, WorkspaceError
 from sidecar.util.background import spawn
@@ -41,6 +42,14 @@ class KeeperLost(ConnectionError):
         super().__init__("the agent's keeper is gone")
 
 
+class _Answer(msgspec.Struct):
+    """The keeper's answer to a ``Call``: its result, the arguments of an ``OSError``, or one of our errors."""
+
+    result: Any = None
+    os_error: tuple[int | None, str, str | None] | None = None
+    error: tuple[str, str, str] | None = None
+
+
 class Channel:
     """One connection to a keeper.
 
@@ -57,10 +66,10 @@ class Channel:
         self.on_signal: Callable[[], None] = lambda: None
         self._reading = spawn(self._read())
 
-    def send(self, order: str, **members: object) -> None:
+    def send(self, order: Order) -> None:
         """Sends an order, unless the connection has ended."""
         if not self._writer.is_closing():
-            data = pickle.dumps((order, members))
+            data = pickle.dumps((type(order).__name__.lower(), order._asdict()))
             self._writer.write(len(data).to_bytes(4) + data)
 
     async def receive(self, kind: type[Result]) -> Result:
@@ -76,20 +85,21 @@ class Channel:
         number = next(self._numbers)
         self._calls[number] = self.loop.create_future()
         try:
-            self.send("call", number=number, work=pickle.dumps(work))
-            answer = await self._calls[number]
+            self.send(Call(number, pickle.dumps(work)))
+            received = await self._calls[number]
         finally:
             del self._calls[number]
-        if answer is None:
+        if received is None:
             raise KeeperLost
-        if "os_error" in answer:
-            raise OSError(*self._checked(answer["os_error"], tuple[int | None, str, str | None]))
-        if "error" in answer:
-            code, message, hint = self._checked(answer["error"], tuple[str, str, str])
+        answer = self._checked(received, _Answer)
+        if answer.os_error is not None:
+            raise OSError(*answer.os_error)
+        if answer.error is not None:
+            code, message, hint = answer.error
             raise (
                 _ERRORS[code](message, hint) if code in _ERRORS else RuntimeError(f"the keeper failed: {message}")
             )
-        return self._checked(answer.get("result"), kind)
+        return self._checked(answer.result, kind)
 
     def close(self) -> None:
         """Ends the connection, and fails the calls that wait."""

@@ -22,6 +22,7 @@ from bridge.lifecycle.restarts import IdleExits, Role
 from bridge.protection import HOW_TO_ATTACH, NOT_ATTACHED
 from sidecar import __version__, hook
 from sidecar.agent import AgentSettings
+from sidecar.agent_side import orders
 from sidecar.agent_side.client import MESSAGE_BYTES_MAX, Channel, KeeperLost
 from sidecar.agent_side.tree import ProcessTree
 from sidecar.config import Config, listener_name
@@ -168,13 +169,13 @@ class AttachListener:
         try:
             attachment = self._admit(hello)
             if attachment.listeners:
-                channel.send("verdict", is_agent=await self._is_agent(attachment))
+                channel.send(orders.Verdict(await self._is_agent(attachment)))
                 return
             if self._side.is_unattached:
                 await self._discovery.check_free()
             self._link.detach()
             self._directory.note_failure("")
-            channel.send("exit", status=await self._supervise(channel, hello, attachment))
+            channel.send(orders.Exit(await self._supervise(channel, hello, attachment)))
         except AgentExited as error:
             # An entrypoint that is not dynamically linked may run other programs before the agent.
             log.log(logging.WARNING if error.status else logging.INFO, "%s", error.message)
@@ -192,7 +193,7 @@ class AttachListener:
             return  # its command runs on
         if status not in (0, EXIT_TRY_AGAIN) and not (attachment and attachment.role is Role.ONE_OFF):
             self._directory.note_failure(getattr(error, "message", str(error)))
-        channel.send("exit", status=status, text=str(error) if status else "")
+        channel.send(orders.Exit(status, str(error) if status else ""))
 
     def _admit(self, hello: Hello) -> Attachment:
         if hello.version != __version__ or (attachment := hello.attached()) is None:
@@ -250,10 +251,8 @@ class AttachListener:
         def send_memo(memo: ProcessMemo | None, *, has_served: bool) -> None:
             coding_agents = commands.coding_agents.marks() if (commands := self._own.proxy.commands) else {}
             whole = Memo(env_digest, side.pid, memo, coding_agents)
-            channel.send(
-                "memo", memo=msgspec.to_builtins(whole) if memo or not has_served else None, role=command.role,
-                has_served=has_served, restorer=os.getpid() if self._config.saves_files else 0,
-            )  # fmt: skip
+            kept = msgspec.to_builtins(whole) if memo or not has_served else None
+            channel.send(orders.Memo(kept, self._restorer, command.role, has_served))
 
         def leave(memo: ProcessMemo | None) -> None:
             self._has_served = True
@@ -283,6 +282,11 @@ class AttachListener:
         if self._config.saves_files:
             for pulse in recent_pulses(str(self._config.workspace.state_path), sidecar, at_ns):
                 pulse.beat(at_ns)
+
+    @property
+    def _restorer(self) -> int:
+        """This process's id if it has a workspace, or else 0."""
+        return os.getpid() if self._config.saves_files else 0
 
     async def _environment(self, attachment: Attachment) -> Mapping[str, str]:
         env = attachment.env | for_agent(self._config, {})
@@ -325,5 +329,5 @@ class AttachListener:
                 with suppress(KeeperLost):
                     await process.kill()
             else:
-                channel.send("terminate")
+                channel.send(orders.Terminate())
             await asyncio.Event().wait()  # cancelled when the agent has ended

@@ -1,14 +1,9 @@
 """The keeper: the agent's parent. It starts and reaps the agent's processes, and inspects them for the sidecar.
 
-The sidecar's orders are pickled, each after its length. The keeper's messages are lines of JSON.
+The sidecar's frames (``sidecar.agent_side.orders``) are pickled, each after its length. The keeper's are lines of
+JSON, and begin with a ``process.Hello``.
 
-| The sidecar | The keeper |
-|---|---|
-| | first, a ``process.Hello`` |
-| ``start`` | ``pid``, and later ``status``; or at once ``status`` and ``error`` |
-| ``call``: a function, with a ``number`` | that ``number``, with ``result``, ``os_error`` or ``error`` |
-
-``sidecar.launch.attach`` adds to these. Under ``run --``, the connection is the standard input. The kernel closes
+Under ``run --``, the connection is the standard input. The kernel closes
 it however the sidecar ends, and the keeper then kills the agent.
 
 Only the keeper sees when the agent's last process ends, so it notes that time in the workspaces' state directory.

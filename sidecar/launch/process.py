@@ -15,6 +15,7 @@ import msgspec
 
 from bridge.lifecycle.restarts import Role
 from sidecar.agent_side.client import AgentSideClient, Channel
+from sidecar.agent_side.orders import Start
 from sidecar.agent_side.tree import KILL_POLL_S, KILL_WITHIN_S, RELAY, ProcessTree
 from sidecar.runtime.agent_state.memo import ProcessMemo
 
@@ -169,10 +170,7 @@ class AgentProcess:
         side, env = self._side, {name: value for name, value in program.env.items() if name != RELAY}
         side.started_ns = time.time_ns()
         side.pid = 0  # the new process may call before its id is known
-        self._channel.send(
-            "start", command=[*program.command], env=env, user=side.user.process_options, mark=side.tree.mark,
-            state=self._state,
-        )  # fmt: skip
+        self._channel.send(Start([*program.command], env, side.user.process_options, side.tree.mark, self._state))
         event = await self._channel.receive(_Event)
         side.pid = event.pid
         return None if event.pid else Exit(event.status, event.error)

@@ -231,7 +231,7 @@ def _print_messages(screen: CommandOutput, heading: str, messages: Sequence[Mess
 
 def _print_difference(screen: CommandOutput, view: CallView) -> None:
     if view.difference and view.row.miss:
-        heading = f"difference from {step_of(view.row.miss['nearest'])}"
+        heading = f"difference from {step_of(view.row.miss.nearest)}"
         _print_section(screen, heading, "\n".join(view.difference), is_diff=True)
 
 

@@ -207,7 +207,7 @@ def costs(rows: Sequence[CallRow], previous: int, seq: int, following: int) -> I
     after = {each.call: each for each in sent if seq < each.entry < following}
     again = [each for call, each in after.items() if call in before]
     paid = [each for each in again if _is_paid(each) and _is_paid(before[each.call])]
-    nearest = {call: each.miss["nearest"] for call, each in after.items() if each.miss and call not in before}
+    nearest = {call: each.miss.nearest for call, each in after.items() if each.miss and call not in before}
     changed = [after[call] for call, old in nearest.items() if old in before]
     repaid = [each for each in changed if _is_paid(each) and _is_paid(before[nearest[each.call]])]
     outdated = {call for each in rows if seq < each.entry < following for call in each.outdated}

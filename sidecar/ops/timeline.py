@@ -18,6 +18,7 @@ from bridge.a2a.reconciliation.notices import describe_restored
 from bridge.a2a.task.journal_fold import OF_CLIENTS, message_of
 from bridge.advice import replied
 from bridge.calls.log import CallLog, Source
+from bridge.calls.stored.bodies import Intent, Miss
 from bridge.calls.stored.commands import ending, result_in
 from bridge.calls.stored.ledger import REVIEW_ENTRY, step_of
 from bridge.entries import parse_entry
@@ -342,15 +343,15 @@ def _call(body: Json) -> str:
         phrases.append(f"{sum(body['usage']):,} tokens")
     if "omitted" in body:
         phrases.append(f"not stored: {body['omitted']}")
-    if miss := body.get("miss"):
+    if miss := Intent.of(body).miss:
         phrases.append(f"miss: {difference(miss)}")
     return visible(" ".join(str(each) for each in phrases if each), _CALL_MAX)
 
 
-def difference(miss: Json) -> str:
+def difference(miss: Miss) -> str:
     """Describes the ``miss`` of a call. The miss of a fork's withheld effect has no paths."""
-    nearest = step_of(miss["nearest"])
-    return f"differs from {nearest} at {', '.join(miss['paths'])}" if miss["paths"] else f"repeats {nearest}"
+    nearest = step_of(miss.nearest)
+    return f"differs from {nearest} at {', '.join(miss.paths)}" if miss.paths else f"repeats {nearest}"
 
 
 def _push(body: Json) -> str:

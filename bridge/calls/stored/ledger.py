@@ -1,19 +1,15 @@
 """The ``call`` entries of a journal, and their totals.
 
 Each entry has a ``phase`` and the ``call`` that it is about: the position of that call's first entry. Members that
-may hold a secret are encrypted together in ``sealed``.
+may hold a secret are encrypted together in ``sealed``. ``bodies`` has the members of a step's entries.
 
 - ``intent``: the call is about to be sent. A retry of a failure that is not ``followed`` has another intent for
   the same call. If the agent gave that call up, or it may have happened, the retry is a new call, which
   ``replaces`` it. With ``origin``, the effect may be another task's, and is in the journal of each task that may
-  have made it. Its ``request`` is described in ``requests``. With ``optional``, a re-run need not make it.
-  No run is given the recordings that it lists as ``outdated``. ``bridge.step_kinds`` describes its ``kind``.
+  have made it. With ``optional``, a re-run need not make it.
 - ``held``: the call was not sent, and waits for an operator.
-- ``answer``: the complete answer, or with ``omitted`` the reason why it is not stored. A stream that goes on after
-  its content is complete is stored ``again`` at its end. A command that ``left_nothing`` has changed no file.
-- ``failed``: the try has failed. With ``unknown``, an effect may still have happened. With ``ends``, the entry
-  holds what the agent was given.
-  With ``hides_try``, it was turned away, but an earlier try that its run knows nothing of may have happened.
+- ``answer``: the complete answer.
+- ``failed``: the try has failed.
 - ``effect``: a command is about to ``use`` more than the workspace, and is an effect from here on. The intents of
   the calls that it makes name it as their ``parent``.
 - ``left``: of the paths and processes that commands have left, those that are ``gone`` while the run lives.
@@ -62,6 +58,7 @@ from typing import Any, Final
 
 from bridge.advice import described
 from bridge.calls.services.children import Progress
+from bridge.calls.stored.bodies import Intent, Result
 from bridge.errors import FormatNewer
 from bridge.jsontext import Json
 from bridge.step_kinds import OVER_HTTP, StepKind, database_of, kind_of_entry
@@ -269,7 +266,6 @@ class CallLedger:
             FormatNewer: only a newer release can read the entries that follow.
         """
         phase, step = body.get("phase"), step_of(body.get("call", 0))
-        used_in, used_out = body.get("usage") or (0, 0)
         if (
             phase in (CallPhase.INTENT, CallPhase.HELD, CallPhase.REPLAYED, CallPhase.READS)
             and "copied" not in body
@@ -327,9 +323,9 @@ class CallLedger:
             self.children[step] |= {"task": body["task"], "state": body["state"]}
         elif phase == CallPhase.REPLAYED:
             self.replayed += 1
-            self.saved_tokens += used_in + used_out
+            self.saved_tokens += sum(Result.of(body).usage or ())
         elif phase in (CallPhase.ANSWER, CallPhase.FAILED):
-            self._end(step, body)
+            self._end(step, Result.of(body))
 
     def _note_resume(self, body: Mapping[str, Any]) -> None:
         self.books.update(body.get("places", ()))
@@ -371,47 +367,49 @@ class CallLedger:
             if self.rules.get((verb, name)) != "":  # a later exemption does not undo an unrecorded use
                 self.rules[verb, name] = body.get("rule")
 
-    def _end(self, step: str, body: Mapping[str, Any]) -> None:
-        phase, (used_in, used_out) = body["phase"], body.get("usage") or (0, 0)
-        self.recorded += phase == CallPhase.ANSWER and "omitted" not in body and "again" not in body
-        self._may_have_left.discard(step if "left_nothing" in body else "")
-        earlier_in, earlier_out = body.get("again", (0, 0))
+    def _end(self, step: str, result: Result) -> None:
+        is_answer = result.phase == CallPhase.ANSWER
+        self.recorded += is_answer and result.is_stored and result.again is None
+        self._may_have_left.discard(step if result.left_nothing else "")
+        (used_in, used_out), (earlier_in, earlier_out) = result.usage or (0, 0), result.again or (0, 0)
         self.input_tokens += used_in - earlier_in
         self.output_tokens += used_out - earlier_out
-        self.metered_routes.update(filter(None, [body.get("meter", {}).get("route")]))
-        mark = None if body.get("unknown") else self.unsettled.pop(step, None)
-        self._failed.update([step] if body.get("unknown") and step in self.unsettled else ())
-        is_clear = "unknown" not in body and "omitted" not in body
+        self.metered_routes.update(filter(None, [result.meter.get("route")]))
+        mark = None if result.unknown else self.unsettled.pop(step, None)
+        self._failed.update([step] if result.unknown and step in self.unsettled else ())
+        is_clear = result.is_stored and not result.unknown
         if is_clear and step in self.children and not any(map(self.children[step].get, _KNOWN)):
             del self.children[step]  # its agent has refused the message
-        if phase == CallPhase.ANSWER and mark is not None and mark["reason"] == UNKNOWN_ORIGIN:
+        if is_answer and mark is not None and mark["reason"] == UNKNOWN_ORIGIN:
             self.unattributed[step] = mark
 
     def _begin(self, step: str, body: Mapping[str, Any]) -> None:
-        self.has_calls = True
+        intent, self.has_calls = Intent.of(body), True
         self._failed.discard(step)
-        if (kind := kind_of_entry(body)) in (StepKind.COMMAND, StepKind.FUNCTION):
-            self._has_command |= kind is StepKind.COMMAND
+        if intent.kind in (StepKind.COMMAND, StepKind.FUNCTION):
+            self._has_command |= intent.kind is StepKind.COMMAND
             self._may_have_left.add(step)
-        self.sent += body["phase"] == CallPhase.INTENT
-        self.missed += "miss" in body
-        if "miss" in body and len(self.misses) < MISSES_KEPT:
-            nearest, paths = step_of(body["miss"]["nearest"]), body["miss"]["paths"]
-            self.misses.append({"step": step, "call": body["label"], "nearest": nearest, "paths": paths})
-        self.unsettled.pop(step_of(body.get("replaces", 0)), None)  # its retry is in doubt from now on
-        self.has_loop |= "has_tools" in body
-        if "checkpoint" in body:
+        self.sent += intent.phase == CallPhase.INTENT
+        self.missed += intent.miss is not None
+        if intent.miss is not None and len(self.misses) < MISSES_KEPT:
+            nearest = step_of(intent.miss.nearest)
+            self.misses.append(
+                {"step": step, "call": intent.label, "nearest": nearest, "paths": intent.miss.paths}
+            )
+        self.unsettled.pop(step_of(intent.replaces), None)  # its retry is in doubt from now on
+        self.has_loop |= intent.has_tools
+        if intent.checkpoint:
             self.used_in_round.clear()
         # A resume writes bookkeeping again, whatever its outcome was.
-        if body["phase"] == CallPhase.HELD or (body.get("effect") == "once" and "is_books" not in body):
+        if intent.phase == CallPhase.HELD or (intent.effect == "once" and not intent.is_books):
             self.unsettled[step] = self._explained(step, body)
-        if body.get("effect") in ("once", "idempotent"):
-            self.affected.add(body["target"])
-        if "child" in body:
-            child = {"step": step, "number": body["call"], "call": body["label"], "task": "", "state": ""}
-            self.children[step] = self.children.get(step, child) | {"group": body["child"]["group"]}
-            self.children[step]["target"] = body["target"]
-            self.child_targets.add(body["target"])
+        if intent.effect in ("once", "idempotent"):
+            self.affected.add(intent.target)
+        if intent.child is not None:
+            child = {"step": step, "number": intent.call, "call": intent.label, "task": "", "state": ""}
+            self.children[step] = self.children.get(step, child) | {"group": intent.child["group"]}
+            self.children[step]["target"] = intent.target
+            self.child_targets.add(intent.target)
 
     @property
     def has_child_at_work(self) -> bool:

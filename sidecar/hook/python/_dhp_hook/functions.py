@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Any
 
-from . import loops, proxy, runs, system
+from . import frames, loops, proxy, runs, system
 from .drawn import fresh
 from .encoding import clients, values
 from .lazy import TYPE_CHECKING, Lazy
@@ -292,7 +292,7 @@ class Conversation:
             yield
         except BaseException as error:
             if not self._has_begun:
-                self._send(b"n")
+                self._send(frames.GAVE_UP)
                 if isinstance(error, ConnectionError):
                     raise self._unavailable() from None
             raise
@@ -311,12 +311,12 @@ class Conversation:
                 raise self._unavailable()
             self._is_accepted = not line.strip()
             if self._is_accepted:
-                self._send(b"c", self._request())
+                self._send(frames.CALL, self._request())
             return
         kind, value = line[:1], json.loads(line[1:])
-        if kind == b"e":
+        if kind == frames.REFUSAL:
             raise CallRefused(value["message"], value["code"])
-        if kind == b"g":
+        if kind == frames.GO:
             self._token, self.is_decided = value, True
         else:
             self._replay(value)
@@ -332,10 +332,10 @@ class Conversation:
                 self.result = outcome["given"] if "given" in outcome else values.read(outcome["returned"])
         except Exception as error:
             log_once(f"the recorded outcome of {self._name} cannot be rebuilt: {type(error).__name__}")
-            self._send(b"u")
+            self._send(frames.UNUSABLE)
             return
         self.is_decided = True
-        self._send(b"k")
+        self._send(frames.RECEIVED)
 
     def outcome(self) -> Any:
         """Returns the result, or raises the exception."""
@@ -387,15 +387,15 @@ class _Call(Conversation):
         except Exception as error:
             self._error = error
         except BaseException:  # cancelled or exiting, at an unknown point
-            self._send(b"i")
+            self._send(frames.INTERRUPTED)
             raise
         name, value = ("returned", self.result) if self._error is None else ("raised", self._error)
         try:
             self._check_arguments()
-            self._send(b"r", {name: values.written(value)})
+            self._send(frames.OUTCOME, {name: values.written(value)})
         except values.Unsupported as error:
             log_once(f"a call of {self._function.name} cannot be replayed: {error}")
-            self._send(b"o", str(error))
+            self._send(frames.UNSTORABLE, str(error))
 
     def _check_arguments(self) -> None:
         after = self._function.arguments(*self._raw_arguments)

@@ -12,7 +12,7 @@ from hashlib import sha256
 from typing import Any
 from urllib.parse import quote
 
-from . import proxy, runs
+from . import frames, proxy, runs
 from .drawn import fresh
 from .encoding import values
 from .functions import Conversation
@@ -115,7 +115,7 @@ class Operation(Conversation):
         """Tells the sidecar that the message is about to leave."""
         if not self.is_handed_over:
             self.is_handed_over = True
-            self._send(b"h")
+            self._send(frames.HANDING_OVER)
             self.await_commit()
 
     def carry_out(self, send: Callable[[], Any], marks: Callable[[Exception | None], dict[str, bool]]) -> Any:
@@ -133,8 +133,8 @@ class Operation(Conversation):
                     self._error = error = raised
                 try:
                     name, value = ("returned", self.result) if error is None else ("raised", error)
-                    self._send(b"r", {name: values.written(value), **marks(error)})
+                    self._send(frames.OUTCOME, {name: values.written(value), **marks(error)})
                 except values.Unsupported:
-                    self._send(b"i")
+                    self._send(frames.INTERRUPTED)
                 self.await_commit()
         return self.outcome()

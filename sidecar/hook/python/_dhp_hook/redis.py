@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from hashlib import sha256
 from typing import Any
 
-from . import loops, runs
+from . import frames, loops, runs
 from .drawn import draws, fresh
 from .functions import PAUSE_S, Conversation
 from .uses import own_writes, reports
@@ -216,17 +216,17 @@ class Exchange(Conversation):
                 with suppress(OSError):
                     line = await connection.read(b"\n")
                 kind = line[:1] if self._is_accepted and line.endswith(b"\n") else b""
-                if kind == b"x":
-                    self._send(b"r", await send(json.loads(line[1:])))
-                elif kind == b"g":
+                if kind == frames.EXECUTE:
+                    self._send(frames.OUTCOME, await send(json.loads(line[1:])))
+                elif kind == frames.GO:
                     self.is_read = json.loads(line[1:])
-                    self._send(b"r", outcome := await self._send_own(send))
-                elif kind == b"m":
+                    self._send(frames.OUTCOME, outcome := await self._send_own(send))
+                elif kind == frames.TOKENS:
                     _channels_of(self._run)[(*self._commands[0][:2],)] = True
                     return None
-                elif kind in (b"a", b"d", b"p"):
-                    self.is_replayed = self._has_begun = kind == b"a"
-                    self._send(b"k")
+                elif kind in (frames.RECORDED, frames.COMMITTED, frames.UNRECORDED):
+                    self.is_replayed = self._has_begun = kind == frames.RECORDED
+                    self._send(frames.RECEIVED)
                     return dict(json.loads(line[1:]) or {}) or outcome
                 elif outcome is not None:  # the sidecar is gone
                     return outcome
@@ -245,5 +245,5 @@ class Exchange(Conversation):
         try:
             return await send(None)
         except BaseException:  # cancelled or exiting, at an unknown point
-            self._send(b"i")
+            self._send(frames.INTERRUPTED)
             raise

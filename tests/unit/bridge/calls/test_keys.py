@@ -9,6 +9,7 @@ import pytest
 from bridge.calls.identity.credentials import identity_of, issued_identities
 from bridge.calls.identity.headers import own_key
 from bridge.calls.identity.keys import CallContext, CallRules, Effect, describe, differences, outline
+from bridge.calls.stored.bodies import Intent
 from bridge.jsontext import DEPTH_MAX, parse_stored, write
 from bridge.steps.history import History
 from bridge.steps.records import Recording
@@ -82,7 +83,7 @@ def test_the_outline_of_any_body_fits_in_an_entry(depth):
 
 
 def matches(recorded, new):
-    return Recording.of(History(1).intent("task", 1, recorded, "", None)).is_for(new)
+    return Recording.of(Intent.of(History(1).intent("task", 1, recorded, "", None))).is_for(new)
 
 
 def token(**claims):

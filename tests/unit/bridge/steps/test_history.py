@@ -8,6 +8,7 @@ import pytest
 from bridge.calls.identity.fresh import Fresh
 from bridge.calls.identity.keys import Call, CallRules, Effect, describe, differences, outline
 from bridge.calls.services.apis import Api
+from bridge.calls.stored.bodies import Intent
 from bridge.calls.stored.ledger import (
     FORMAT,
     FORMAT_ENTRY,
@@ -322,7 +323,7 @@ def failed_try(playback, position, call):
     """Makes one try of an effect whose outcome stays unknown, and returns its recording."""
     if (earlier := playback.take(call)) is not None:
         playback.inherit(earlier, "", call.own_key)
-    recording = Recording.of(playback.intent("t", position, call, call.own_key, earlier))
+    recording = Recording.of(Intent.of(playback.intent("t", position, call, call.own_key, earlier)))
     recording.outcome = Outcome.UNKNOWN
     return recording
 
@@ -362,7 +363,7 @@ def test_a_call_with_another_key_leaves_an_effect_of_its_own_run_in_doubt():
 
 def fails(playback, position, call, status=0, earlier=None, own=""):
     """Makes a try that has no answer to replay, and returns its intent."""
-    tried = Recording.of(intent := playback.intent("t", position, call, own, earlier))
+    tried = Recording.of(Intent.of(intent := playback.intent("t", position, call, own, earlier)))
     tried.in_flight = False
     tried.note_failure(position + 1, status)
     playback.put_back(tried)

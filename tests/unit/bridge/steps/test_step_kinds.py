@@ -3,6 +3,7 @@
 import pytest
 
 from bridge.calls.identity.keys import CallContext, CallRules, describe
+from bridge.calls.stored.bodies import Intent
 from bridge.calls.stored.ledger import CallLedger
 from bridge.entries import parse_entry
 from bridge.journal import Draft, Kind
@@ -33,7 +34,9 @@ def test_the_kind_reaches_the_recording_and_the_review():
     call = mail.identify("mail:25", {"name": "mail", "body": "{}", "fresh": ""}, CallRules(), CallContext())
     intent, ledger = History(1).intent("t", 1, rules_of(call).describe(call), "", None), CallLedger()
     ledger.apply(intent)
-    assert intent["kind"] == Recording.of(intent).kind == ledger.review()["effects"][0]["kind"] == "mail"
+    assert (
+        intent["kind"] == Recording.of(Intent.of(intent)).kind == ledger.review()["effects"][0]["kind"] == "mail"
+    )
 
 
 @pytest.mark.parametrize(("body", "rule"), [(b'{"resourceSpans": []}', "telemetry"), (b"{}", "")])
