@@ -50,8 +50,8 @@ from benchmarks.figures import Figures
 from benchmarks.plots import number
 from benchmarks.scale import SCALES, Scale
 from benchmarks.stand import standing
+from sidecar.base.util.command_line import file
 from sidecar.tools.chaos import network as namespaces
-from sidecar.util.command_line import file
 from tests.integration.support.processes import ROOT
 
 Part = Callable[..., Coroutine[Any, Any, None]]

@@ -23,8 +23,8 @@ import httpx
 import orjson
 import uvloop
 
-from sidecar.agent import HttpAgentLink
-from sidecar.ports import EndKind
+from sidecar.base.ports import EndKind
+from sidecar.relay.agent import HttpAgentLink
 from sidecar.testing import free_port
 
 HEADERS = {

@@ -28,7 +28,7 @@ from benchmarks.canned_agent import card_of
 from benchmarks.load import rpc_body
 from benchmarks.stand import Stand, cpu_s, resident, standing
 from bridge.lifecycle.queue import QueueQuery, label
-from sidecar.ports import Store
+from sidecar.base.ports import Store
 from sidecar.store.backends import backend_for
 from sidecar.testing import SidecarProcess, free_port, wait_for
 

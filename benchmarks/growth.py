@@ -16,9 +16,9 @@ from statistics import median
 
 from benchmarks.ratios import streamed_tasks
 from benchmarks.stand import Stand
-from sidecar.config.store_url import is_postgres
-from sidecar.ports import Store
-from sidecar.records import Caller, ListQuery, TaskView
+from sidecar.base.config.store_url import is_postgres
+from sidecar.base.ports import Store
+from sidecar.base.records import Caller, ListQuery, TaskView
 from sidecar.store.backends import backend_for
 from sidecar.store.postgres import schema as postgres
 from sidecar.store.sqlite import schema as sqlite

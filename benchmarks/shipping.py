@@ -23,7 +23,7 @@ import psutil
 from benchmarks.workers import BESIDE, OURS, SIZES, THEIRS, Library, libraries
 from sidecar.testing import free_port
 
-SERVERS = {OURS: "sidecar.transport.command", THEIRS: "dhp.transport_server"}
+SERVERS = {OURS: "sidecar.worker.shipping.command", THEIRS: "dhp.transport_server"}
 TARGETS = {"one at a time": 0.5, "pipelined": 2.0}
 _SIDE = Path(__file__).with_name("worker_side.py")
 

@@ -18,7 +18,7 @@ from typing import ClassVar, TypeVar
 import httpx
 import psutil
 
-from sidecar.errors import ConfigError
+from sidecar.base.errors import ConfigError
 from sidecar.testing.postgres import PostgresServer
 from sidecar.testing.processes import Running
 from tests.integration.support.agent_card import RPC_PATH

@@ -15,8 +15,8 @@ from benchmarks.scale import Scale
 from benchmarks.stand import Stand
 from bridge.consensus.session import Renewal
 from bridge.journal import Entry
+from sidecar.base.records import SessionCard
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.records import SessionCard
 from tests.hosts.support.rpc_endpoint import append, entries, link, process
 
 UNANSWERED = 2000  # a link keeps no more than some thousands

@@ -70,7 +70,7 @@ class Library(NamedTuple):
 def libraries() -> list[Library]:
     """Those that are compared."""
     ours, beside = (
-        Library(OURS, sys.executable, "sidecar.worker", "sidecar.supervisor.command"),
+        Library(OURS, sys.executable, "sidecar.worker", "sidecar.worker.supervisor.command"),
         os.environ.get(BESIDE),
     )
     return [ours, Library(THEIRS, beside, "dhp", "dhp.supervisor3_watch")] if beside else [ours]

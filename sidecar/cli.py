@@ -16,13 +16,15 @@ from functools import partial
 from typing import Any, NoReturn
 
 import sidecar
-from sidecar import failpoints
-from sidecar.config import OPTIONS, Config, content_keys, load, validate_for_run
-from sidecar.config.agent_variables import for_agent
-from sidecar.config.declarations import declarations
-from sidecar.config.options import nearest, parse
-from sidecar.config.paths import argument as path_argument
-from sidecar.errors import ConfigError, OrderRefused, SidecarError
+from sidecar.base import failpoints
+from sidecar.base.config import OPTIONS, Config, content_keys, load, validate_for_run
+from sidecar.base.config.agent_variables import for_agent
+from sidecar.base.config.declarations import declarations
+from sidecar.base.config.options import nearest, parse
+from sidecar.base.config.paths import argument as path_argument
+from sidecar.base.errors import ConfigError, OrderRefused, SidecarError
+from sidecar.base.records import TaskOrder
+from sidecar.base.util.command_line import CommandParser, Parser, duration, ended, positive, utf8_text, whole
 from sidecar.ops.arguments import (
     CLIENT_OPTIONS,
     TASK_HELP,
@@ -41,10 +43,8 @@ from sidecar.ops.arguments import (
 from sidecar.ops.arguments import COMMANDS as ABOUT_TASKS
 from sidecar.ops.certs import add_certs, make_certs
 from sidecar.ops.helptext import PURGE, PURGE_MORE
-from sidecar.records import TaskOrder
 from sidecar.tools import completion
 from sidecar.tools.chaos import arguments as chaos
-from sidecar.util.command_line import CommandParser, Parser, duration, ended, positive, utf8_text, whole
 
 GROUPS = {
     "everyday": {
@@ -270,7 +270,7 @@ def _with_config(
     if args.command == "exec":
         return _exec(config, args, env)
     if args.command == "token":
-        from sidecar.front.auth.tokens import add_key  # noqa: PLC0415 - the server's libraries
+        from sidecar.relay.front.auth.tokens import add_key  # noqa: PLC0415 - the server's libraries
 
         print(add_key(config.auth.token_file, args.caller))
         return 0
@@ -310,8 +310,8 @@ def _is_order(args: argparse.Namespace) -> bool:
 
 def _refuse_agents(command: str) -> None:
     """The control port refuses them too, but some commands write to the store, or call another host."""
+    from sidecar.base.system.lineage import agent_user  # noqa: PLC0415 - psutil
     from sidecar.ops.orders import ASK_AN_OPERATOR, FROM_AGENT  # noqa: PLC0415
-    from sidecar.system.lineage import agent_user  # noqa: PLC0415 - psutil
 
     if agent_user(os.getpid()) is not None:
         text = f"{FROM_AGENT}: {command} is for operators, and this process is an agent's; nothing was changed"

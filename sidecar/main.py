@@ -27,30 +27,31 @@ from bridge.jsontext import parse
 from bridge.lifecycle.handoff import Handoff
 from bridge.protection import HOW_TO_ATTACH, NOT_ATTACHED
 from sidecar import hook
-from sidecar.agent import AgentSettings, GroupLink, GroupView, HttpAgentLink
-from sidecar.agent.address import loopback_port
-from sidecar.agent.gate import AgentGate
-from sidecar.agent.siblings import SiblingClient
-from sidecar.agent_side import sockets
-from sidecar.agent_side.client import AgentSideClient
-from sidecar.agent_side.listeners import runs_as_this_user
-from sidecar.api.http import WorkerApi
+from sidecar.base.config import WILDCARDS, Config, content_keys, peer_secrets
+from sidecar.base.config.agent_variables import for_agent
+from sidecar.base.config.keys import KeyRing, comment_warnings, names_ring
+from sidecar.base.config.local_token import LocalToken
+from sidecar.base.config.options import authority, is_loopback
+from sidecar.base.errors import AgentExited, ConfigError, DeclaredLost, StoreError
+from sidecar.base.net.egress import AllowList
+from sidecar.base.net.hosts import only_known_hosts
+from sidecar.base.net.server import REUSE_S, App, ClientLimits, Server, bind, server
+from sidecar.base.ports import Store
+from sidecar.base.records import Encryption, Session, TaskView
+from sidecar.base.resources import memory
+from sidecar.base.system.lineage import marked_as_agent
+from sidecar.base.telemetry.context import PLAIN
+from sidecar.base.telemetry.logs import configure
+from sidecar.base.telemetry.metrics import Metrics
+from sidecar.base.telemetry.tracing import tracing_of
+from sidecar.base.util import background
+from sidecar.base.util.host import disable_grpc_fork_handlers, trim_allocator, tune_allocator
 from sidecar.cluster import encryption
 from sidecar.cluster.node import Cluster, open_store_and_session
 from sidecar.cluster.workers import ClusterWorkStore
-from sidecar.config import WILDCARDS, Config, content_keys, peer_secrets
-from sidecar.config.agent_variables import for_agent
-from sidecar.config.keys import KeyRing, comment_warnings, names_ring
-from sidecar.config.local_token import LocalToken
-from sidecar.config.options import authority, is_loopback
-from sidecar.errors import AgentExited, ConfigError, DeclaredLost, StoreError
-from sidecar.front import Front, FrontSettings
-from sidecar.front.auth import authenticator_of
-from sidecar.front.auth.authenticator import Authenticator
-from sidecar.front.auth.gateways import GatewayTokens
-from sidecar.front.exposure import ExposureGuard
-from sidecar.front.sidecars import with_inquiries, with_parent_probes
-from sidecar.front.signing import STRIPPED, SignaturePolicy, signatures_of
+from sidecar.host.agent_side import sockets
+from sidecar.host.agent_side.client import AgentSideClient
+from sidecar.host.agent_side.listeners import runs_as_this_user
 from sidecar.launch import bundle
 from sidecar.launch.attached import AttachListener, AttachServices, prepare_directory
 from sidecar.launch.boundary import check_state_directory, prepare_user
@@ -58,9 +59,6 @@ from sidecar.launch.launcher import Launcher
 from sidecar.launch.link import LaunchedLink
 from sidecar.launch.pod_watch import PodWatch
 from sidecar.launch.supervision import Services
-from sidecar.net.egress import AllowList
-from sidecar.net.hosts import only_known_hosts
-from sidecar.net.server import REUSE_S, App, ClientLimits, Server, bind, server
 from sidecar.ops import readiness, stored_keys
 from sidecar.ops.control import control_app, reviews_route
 from sidecar.ops.drain import DrainOrder
@@ -71,20 +69,28 @@ from sidecar.ops.readiness import Conditions, NotReady
 from sidecar.ops.reviews import note_control_options
 from sidecar.ops.web.deps import PEER_REQUEST, ClusterAccess, ConsoleDeps
 from sidecar.ops.web.mount import LazyConsole
-from sidecar.ports import Store
-from sidecar.proxy.admission.attribution import Attribution
-from sidecar.proxy.offline import OfflineRecorder
-from sidecar.proxy.recorder import Recorder
-from sidecar.proxy.routes import credential_hosts
-from sidecar.proxy.server import ProxyServer
-from sidecar.push import HttpPushSender, Vault
-from sidecar.recording.driver import StepDrivers
-from sidecar.recording.secrets import OutputSecrets
-from sidecar.records import Encryption, Session, TaskView
-from sidecar.resources import memory
-from sidecar.routing.endpoint import RouteEndpoint
-from sidecar.routing.gateway import RoutingRegistry
-from sidecar.routing.protocol import keys_of, session_url
+from sidecar.recorder.proxy.admission.attribution import Attribution
+from sidecar.recorder.proxy.offline import OfflineRecorder
+from sidecar.recorder.proxy.recorder import Recorder
+from sidecar.recorder.proxy.routes import credential_hosts
+from sidecar.recorder.proxy.server import ProxyServer
+from sidecar.recorder.recording.driver import StepDrivers
+from sidecar.recorder.recording.secrets import OutputSecrets
+from sidecar.relay.agent import AgentSettings, GroupLink, GroupView, HttpAgentLink
+from sidecar.relay.agent.address import loopback_port
+from sidecar.relay.agent.gate import AgentGate
+from sidecar.relay.agent.siblings import SiblingClient
+from sidecar.relay.front import Front, FrontSettings
+from sidecar.relay.front.auth import authenticator_of
+from sidecar.relay.front.auth.authenticator import Authenticator
+from sidecar.relay.front.auth.gateways import GatewayTokens
+from sidecar.relay.front.exposure import ExposureGuard
+from sidecar.relay.front.sidecars import with_inquiries, with_parent_probes
+from sidecar.relay.front.signing import STRIPPED, SignaturePolicy, signatures_of
+from sidecar.relay.push import HttpPushSender, Vault
+from sidecar.relay.routing.endpoint import RouteEndpoint
+from sidecar.relay.routing.gateway import RoutingRegistry
+from sidecar.relay.routing.protocol import keys_of, session_url
 from sidecar.runtime.agent_state.cards import CardStore, group_card_key
 from sidecar.runtime.agent_state.inquiries import Inquiries
 from sidecar.runtime.agent_state.local_agent import LocalAgent
@@ -127,13 +133,7 @@ from sidecar.runtime.service import RuntimeTaskService
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.runtime.workspace.relaunch import restore_before_launch
 from sidecar.store.backends import backend_for, disk_watch, postgres_backend
-from sidecar.system.lineage import marked_as_agent
-from sidecar.telemetry.context import PLAIN
-from sidecar.telemetry.logs import configure
-from sidecar.telemetry.metrics import Metrics
-from sidecar.telemetry.tracing import tracing_of
-from sidecar.util import background
-from sidecar.util.host import disable_grpc_fork_handlers, trim_allocator, tune_allocator
+from sidecar.worker.api.http import WorkerApi
 
 log = logging.getLogger(__name__)
 

@@ -24,10 +24,10 @@ import httpx
 import pytest
 from hypothesis import HealthCheck, settings
 
-from sidecar.config import content_keys
-from sidecar.errors import ConfigError
+from sidecar.base.config import content_keys
+from sidecar.base.errors import ConfigError
+from sidecar.base.util.host import disable_grpc_fork_handlers
 from sidecar.testing.postgres import PostgresServer, find_binaries, query
-from sidecar.util.host import disable_grpc_fork_handlers
 
 # The SDK's built-in tracing warns on import that it is deprecated, and warnings are errors here.
 os.environ["OTEL_INSTRUMENTATION_A2A_SDK_ENABLED"] = "false"

@@ -27,7 +27,7 @@ from examples.demo.evidence import Evidence
 from examples.demo.programme import NUMBERS, Plan, programme
 from examples.demo.stage import NotReady, Stage
 from examples.demo.takeover import Scene
-from sidecar.util.command_line import file
+from sidecar.base.util.command_line import file
 
 
 async def perform(plans: Sequence[Plan], stage: Stage, display: Lively | Plain, evidence: Evidence) -> None:

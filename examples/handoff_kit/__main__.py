@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from examples.handoff_kit.worker import SHOP
-from sidecar.util.command_line import file
+from sidecar.base.util.command_line import file
 from sidecar.worker import Store, dispatch, status
 
 KINDS = ["dispatched", "claimed", "bound", "step", "claimed", "bound", "step", "completed"]

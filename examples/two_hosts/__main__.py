@@ -22,7 +22,7 @@ from pathlib import Path
 
 from examples.pages import MODULES, Pages
 from sidecar import worker as dhp
-from sidecar.util.command_line import file
+from sidecar.base.util.command_line import file
 
 KILLED_AT = 20
 WAIT_S = 120

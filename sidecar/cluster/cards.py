@@ -15,14 +15,14 @@ from hashlib import sha256
 
 from bridge.a2a.cards.card import rewrite
 from bridge.jsontext import parse, write
+from sidecar.base.errors import PeerUnavailable, StoreError
+from sidecar.base.ports import KeyValue
+from sidecar.base.records import SessionRow
+from sidecar.base.util.caches import BoundedDict
 from sidecar.cluster.connections import GuestLinks
 from sidecar.cluster.leases import ClusterSessions
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.ports import KeyValue
-from sidecar.records import SessionRow
 from sidecar.runtime.agent_state.cards import group_card_key
-from sidecar.util.caches import BoundedDict
 
 log = logging.getLogger(__name__)
 

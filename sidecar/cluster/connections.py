@@ -13,11 +13,11 @@ from bridge.consensus.placement import MEMBERS, MemberList, member_list
 from bridge.consensus.voterset import Voters
 from bridge.errors import BridgeError
 from bridge.journal import Entry
+from sidecar.base.config import Config
+from sidecar.base.errors import PeerUnavailable
+from sidecar.base.records import SessionRow
+from sidecar.base.util.background import spawn, wait_for_event
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.config import Config
-from sidecar.errors import PeerUnavailable
-from sidecar.records import SessionRow
-from sidecar.util.background import spawn, wait_for_event
 
 # -----------------------------------------------------------------------------------------------------------------
 # Reachability of the configured peers: their identities, and why any of them is unreachable.

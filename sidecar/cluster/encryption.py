@@ -6,17 +6,17 @@ import asyncio
 import secrets
 from typing import Final
 
+from sidecar.base.config import Config
+from sidecar.base.config.keys import KeyRing
+from sidecar.base.config.secret_files import MAKE_ONE
+from sidecar.base.errors import ConfigError
+from sidecar.base.records import Encryption
+from sidecar.base.telemetry.metrics import Metrics
 from sidecar.cluster.rpc.client import RpcClient
 from sidecar.cluster.transport.channel import Identity, Rejection
 from sidecar.cluster.transport.handshake import HandshakeConfig
 from sidecar.cluster.transport.tls import PeerTls
-from sidecar.config import Config
-from sidecar.config.keys import KeyRing
-from sidecar.config.secret_files import MAKE_ONE
-from sidecar.errors import ConfigError
-from sidecar.records import Encryption
 from sidecar.store.backends import backend_for
-from sidecar.telemetry.metrics import Metrics
 
 KEEP_THE_KEY: Final = "keep a copy of the key file: if it is lost, so are all tasks, and their backups"
 

@@ -15,9 +15,9 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from bridge.consensus.tombstone import Tombstone
+from sidecar.base.errors import ErasurePending, PeerUnavailable, StoreError
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.store import ClusterStore
-from sidecar.errors import ErasurePending, PeerUnavailable, StoreError
 from sidecar.store.sqlite.retention import ERASED, READERS_S
 
 log = logging.getLogger(__name__)

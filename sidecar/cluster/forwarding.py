@@ -7,10 +7,10 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 
+from sidecar.base.errors import PeerUnavailable, StoreError
+from sidecar.base.util.background import wait_for_event
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.store import ClusterStore
-from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.util.background import wait_for_event
 
 log = logging.getLogger(__name__)
 

@@ -19,6 +19,11 @@ from bridge.gossip.owners import OwnershipRecord, OwnershipState
 from bridge.gossip.swim import Gossip
 from bridge.journal import TERMINAL, Entry, Fence, Kind
 from bridge.jsontext import parse, write
+from sidecar.base.config import Config
+from sidecar.base.errors import PeerUnavailable, StoreError
+from sidecar.base.ports import Gauge, KeyValue, Observer
+from sidecar.base.records import Json
+from sidecar.base.util.background import spawn, wait_for_event
 from sidecar.cluster.leases import INCARNATION, ClusterSessions
 from sidecar.cluster.replication.context import ReplicationContext
 from sidecar.cluster.replication.quorum import QuorumVoter
@@ -27,11 +32,6 @@ from sidecar.cluster.rpc.client import RpcClient
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.store import ClusterStore
 from sidecar.cluster.transport.handshake import HandshakeConfig
-from sidecar.config import Config
-from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.ports import Gauge, KeyValue, Observer
-from sidecar.records import Json
-from sidecar.util.background import spawn, wait_for_event
 
 log = logging.getLogger(__name__)
 

@@ -15,10 +15,10 @@ from bridge.consensus import session as rules
 from bridge.consensus.lease import LEASE_MARGIN_MS, LEASE_TTL_MS, Evidence
 from bridge.consensus.session import Renewal, SessionTable
 from bridge.consensus.voterset import Voters, all_voters, has_majority
-from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.ports import RemoteVoter, VoterKeyValue
-from sidecar.records import RenewalResult, Session, SessionCard, SessionRow
-from sidecar.util.background import cancel_all, spawn
+from sidecar.base.errors import PeerUnavailable, StoreError
+from sidecar.base.ports import RemoteVoter, VoterKeyValue
+from sidecar.base.records import RenewalResult, Session, SessionCard, SessionRow
+from sidecar.base.util.background import cancel_all, spawn
 
 log = logging.getLogger(__name__)
 

@@ -11,6 +11,11 @@ from typing import Any, TypeVar
 from bridge.consensus.placement import MEMBERS, VOTERS_PER_HANDOFF
 from bridge.consensus.voterset import Voters, all_voters
 from bridge.journal import Entry
+from sidecar.base.config import Config, peer_secrets
+from sidecar.base.errors import ConfigError, PeerUnavailable, SidecarError
+from sidecar.base.ports import Clock, Observer, RemoteVoter, Store
+from sidecar.base.records import Session
+from sidecar.base.util.background import cancel_all, wait_for_event
 from sidecar.cluster.cards import GroupCards
 from sidecar.cluster.connections import ID_SHOWN, GuestLinks, PeerConnections, role_of, url_of
 from sidecar.cluster.erasure import ERASE, ErasurePropagator
@@ -51,16 +56,11 @@ from sidecar.cluster.store import ClusterStore, MemberReads, NonVoterReads, Pair
 from sidecar.cluster.transport.channel import Identity
 from sidecar.cluster.transport.handshake import HandshakeConfig, Incarnations, Peer
 from sidecar.cluster.transport.tls import PeerTls
-from sidecar.config import Config, peer_secrets
-from sidecar.errors import ConfigError, PeerUnavailable, SidecarError
-from sidecar.ports import Clock, Observer, RemoteVoter, Store
-from sidecar.records import Session
 from sidecar.runtime.concurrency import read_with_retry
 from sidecar.runtime.requirements import GroupRequirement
 from sidecar.store.backends import backend_for
 from sidecar.store.sqlite.database import restore_hint
 from sidecar.store.sqlite.store import SqliteStore
-from sidecar.util.background import cancel_all, wait_for_event
 
 log = logging.getLogger(__name__)
 

@@ -14,10 +14,10 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
+from sidecar.base.errors import PeerUnavailable
+from sidecar.base.util.background import spawn
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.errors import PeerUnavailable
 from sidecar.runtime.requirements import GroupRequirement
-from sidecar.util.background import spawn
 
 log = logging.getLogger(__name__)
 

@@ -15,6 +15,11 @@ from bridge.consensus.placement import MEMBERS
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refusal, Refused
 from bridge.consensus.session import Renewal
 from bridge.journal import Entry, Tip
+from sidecar.base.errors import PeerUnavailable
+from sidecar.base.ports import Observer
+from sidecar.base.records import HandoffRow, SessionCard
+from sidecar.base.util.background import failed_future
+from sidecar.base.util.caches import BoundedDict
 from sidecar.cluster.connections import CLUSTER_ID, ID_SHOWN
 from sidecar.cluster.reads.routing import count
 from sidecar.cluster.rpc import methods
@@ -22,14 +27,9 @@ from sidecar.cluster.rpc.messages import BEHIND_MAX, ROWS_MAX, ReportedSession, 
 from sidecar.cluster.rpc.server import Handlers
 from sidecar.cluster.store import ClusterStore
 from sidecar.cluster.transport.handshake import Peer
-from sidecar.errors import PeerUnavailable
-from sidecar.ports import Observer
-from sidecar.records import HandoffRow, SessionCard
 from sidecar.runtime.agent_state.cards import group_card_key
 from sidecar.store.sqlite.queries import committed_handoffs_page, committed_positions
 from sidecar.store.sqlite.voter import LocalVoter
-from sidecar.util.background import failed_future
-from sidecar.util.caches import BoundedDict
 
 log = logging.getLogger(__name__)
 

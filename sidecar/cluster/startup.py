@@ -13,10 +13,10 @@ from typing import TypeVar
 
 from bridge.consensus.placement import VOTERS_PER_HANDOFF
 from bridge.consensus.voterset import has_majority
+from sidecar.base.errors import StoreUnavailable
 from sidecar.cluster.connections import PeerConnections
 from sidecar.cluster.leases import ClusterSessions
 from sidecar.cluster.membership.pair import AnyMembers
-from sidecar.errors import StoreUnavailable
 
 T = TypeVar("T")
 

@@ -11,6 +11,8 @@ from datetime import UTC, datetime
 from urllib.parse import urldefrag
 
 from bridge.lifecycle.summary import WORKING
+from sidecar.base.ports import Gauge
+from sidecar.base.records import Json, SessionRow
 from sidecar.cluster.connections import ID_SHOWN, PeerConnections, PeerMemberList
 from sidecar.cluster.gossip import GossipAdapter
 from sidecar.cluster.leases import ClusterSessions
@@ -18,8 +20,6 @@ from sidecar.cluster.membership.pair import AnyMembers, Pair
 from sidecar.cluster.membership.rebalance import Rebalancer
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.store import ClusterStore
-from sidecar.ports import Gauge
-from sidecar.records import Json, SessionRow
 
 _STATES = frozenset(map(str, WORKING))
 

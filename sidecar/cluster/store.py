@@ -13,6 +13,10 @@ from bridge.consensus.voterset import VoterSets
 from bridge.journal import Entry, Fence
 from bridge.lifecycle.queue import QueuePage, QueueQuery, QueueSize, merge_pages, merge_sizes
 from bridge.lifecycle.states import FINAL
+from sidecar.base.errors import PeerUnavailable, StoreUnavailable
+from sidecar.base.ports import Leases
+from sidecar.base.records import Caller, HandoffRow, Json, KeyRow, ListQuery, TaskView, ViewPage
+from sidecar.base.util.caches import BoundedDict
 from sidecar.cluster.connections import GuestLinks
 from sidecar.cluster.membership.pair import AnyMembers
 from sidecar.cluster.membership.rebalance import next_voters_body
@@ -31,14 +35,10 @@ from sidecar.cluster.replication.quorum import QuorumVoter
 from sidecar.cluster.replication.replicator import Replicator
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.startup import Startup
-from sidecar.errors import PeerUnavailable, StoreUnavailable
-from sidecar.ports import Leases
-from sidecar.records import Caller, HandoffRow, Json, KeyRow, ListQuery, TaskView, ViewPage
 from sidecar.store.changes import cut
 from sidecar.store.sqlite.queries import committed_positions, uncommitted_tasks
 from sidecar.store.sqlite.reads import Reads
 from sidecar.store.sqlite.store import SqliteStore
-from sidecar.util.caches import BoundedDict
 
 # -----------------------------------------------------------------------------------------------------------------
 # The ``Store`` of a cluster node, and the read policy of a voting member.

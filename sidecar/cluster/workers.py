@@ -22,11 +22,11 @@ from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import is_worker_journal
+from sidecar.base.errors import StoreUnavailable
+from sidecar.base.records import HandoffRow, TaskView
 from sidecar.cluster.membership.pair import Pair
 from sidecar.cluster.node import Cluster
 from sidecar.cluster.store import PIECE_BYTES, MemberReads
-from sidecar.errors import StoreUnavailable
-from sidecar.records import HandoffRow, TaskView
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.store.sqlite.queries import OPEN_WORK
 

@@ -1,7 +1,7 @@
 """Stands between an agent and an MCP server over stdio: ``python -I -S relay.py COMMAND...``.
 
 The hook starts it in the server's place. It passes both sides' lines through the sidecar, which records the tool
-calls (``sidecar/proxy/kinds/stdio.py``). Without a sidecar it passes them directly, except tool calls.
+calls (``sidecar/recorder/proxy/kinds/stdio.py``). Without a sidecar it passes them directly, except tool calls.
 If the agent dies, it keeps the server until the sidecar says that no task needs it.
 
 It uses only the standard library, so that it starts quickly.

@@ -10,10 +10,10 @@ from itertools import takewhile
 from pathlib import Path
 
 from sidecar import hook
-from sidecar.agent_side.tree import ProcessTree
+from sidecar.base.system.processes import Process, ProcessError, read_proc
+from sidecar.base.system.sockets import listening_at
 from sidecar.hook.commands.processes import HAS_PROC
-from sidecar.system.processes import Process, ProcessError, read_proc
-from sidecar.system.sockets import listening_at
+from sidecar.host.agent_side.tree import ProcessTree
 
 _PYTHON, _NODE = re.compile(r"python|pypy", re.IGNORECASE), re.compile(r"node(js)?[\d.-]*\Z")
 _OLD_PYTHON = re.compile(r"python(2|3\.[0-8](?!\d))")

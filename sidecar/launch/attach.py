@@ -35,17 +35,17 @@ from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
 from bridge.lifecycle.restarts import Role
-from sidecar.agent_side.tree import send_signal
-from sidecar.agent_side.writers import own_output
+from sidecar.base.system.processes import Process, ProcessError
+from sidecar.base.system.sockets import listening_ports
+from sidecar.base.util import host
+from sidecar.base.util.users import SIDECAR, User, missing_capabilities
 from sidecar.hook.commands.processes import given_environment
+from sidecar.host.agent_side.tree import send_signal
+from sidecar.host.agent_side.writers import own_output
 from sidecar.launch import terminal
 from sidecar.launch.directory import LIBRARY, AttachDirectory
 from sidecar.launch.keeper import EXIT_CANNOT_RUN, Keeper
 from sidecar.launch.pod import Network
-from sidecar.system.processes import Process, ProcessError
-from sidecar.system.sockets import listening_ports
-from sidecar.util import host
-from sidecar.util.users import SIDECAR, User, missing_capabilities
 
 Result = TypeVar("Result")
 

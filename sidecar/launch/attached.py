@@ -21,13 +21,16 @@ import msgspec
 from bridge.lifecycle.restarts import IdleExits, Role
 from bridge.protection import HOW_TO_ATTACH, NOT_ATTACHED
 from sidecar import __version__, hook
-from sidecar.agent import AgentSettings
-from sidecar.agent_side import orders
-from sidecar.agent_side.client import MESSAGE_BYTES_MAX, Channel, KeeperLost
-from sidecar.agent_side.tree import ProcessTree
-from sidecar.config import Config, listener_name
-from sidecar.config.agent_variables import for_agent
-from sidecar.errors import AgentExited, ConfigError
+from sidecar.base.config import Config, listener_name
+from sidecar.base.config.agent_variables import for_agent
+from sidecar.base.errors import AgentExited, ConfigError
+from sidecar.base.util import host
+from sidecar.base.util.background import cancel_and_wait, spawn
+from sidecar.base.util.unix_sockets import listen_at
+from sidecar.host.agent_side import orders
+from sidecar.host.agent_side.client import MESSAGE_BYTES_MAX, Channel, KeeperLost
+from sidecar.host.agent_side.tree import ProcessTree
+from sidecar.host.workspace.pulse import recent_pulses
 from sidecar.launch import bundle
 from sidecar.launch.attach import EXIT_USAGE
 from sidecar.launch.boundary import check_shared_workspace
@@ -36,15 +39,12 @@ from sidecar.launch.discovery import Discovery, hinted_bases
 from sidecar.launch.pod import EXIT_TRY_AGAIN
 from sidecar.launch.process import AgentProcess, Attachment, Exit, Hello, Memo, Program
 from sidecar.launch.supervision import STOP_GRACE_S, Services, Supervision
-from sidecar.proxy.server import ProxyServer
-from sidecar.proxy.startup.setup import Place
+from sidecar.recorder.proxy.server import ProxyServer
+from sidecar.recorder.proxy.startup.setup import Place
+from sidecar.relay.agent import AgentSettings
 from sidecar.runtime.agent_state.memo import MemoWriter, ProcessMemo
 from sidecar.runtime.ownership.lease import Drainer
 from sidecar.runtime.shutdown import Shutdown
-from sidecar.util import host
-from sidecar.util.background import cancel_and_wait, spawn
-from sidecar.util.unix_sockets import listen_at
-from sidecar.workspace.pulse import recent_pulses
 
 log = logging.getLogger(__name__)
 

@@ -9,10 +9,10 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from sidecar.agent_side.client import AgentSideClient
-from sidecar.agent_side.files import node_id
-from sidecar.config import Config
-from sidecar.errors import ConfigError
+from sidecar.base.config import Config
+from sidecar.base.errors import ConfigError
+from sidecar.host.agent_side.client import AgentSideClient
+from sidecar.host.agent_side.files import node_id
 
 log = logging.getLogger(__name__)
 

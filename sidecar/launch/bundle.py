@@ -38,10 +38,10 @@ _UNUSED = shutil.ignore_patterns(
     "lib2to3", "_test*", "_codecs_*",
 )  # fmt: skip
 _IMPORTS = """
-import pkgutil, runpy, sidecar.agent_side, sidecar.hook.commands
-import sidecar.launch.advice, sidecar.launch.attach, sidecar.proxy.startup.setup
+import pkgutil, runpy, sidecar.host.agent_side, sidecar.hook.commands
+import sidecar.launch.advice, sidecar.launch.attach, sidecar.recorder.proxy.startup.setup
 import sidecar.hook.relay
-for package in (sidecar.agent_side, sidecar.hook.commands):
+for package in (sidecar.host.agent_side, sidecar.hook.commands):
     for each in pkgutil.iter_modules(package.__path__):
         if each.name not in ("client", "__main__"):
             __import__(f"{package.__name__}.{each.name}")

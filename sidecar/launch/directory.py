@@ -21,8 +21,8 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
-from sidecar.util import host
-from sidecar.util.files import opened
+from sidecar.base.util import host
+from sidecar.base.util.files import opened
 
 SOCKET, LIBRARY = "keeper.sock", "attach.so"
 _AGENTS, _FAILURE = "agents", "failure"

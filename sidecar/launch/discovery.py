@@ -18,17 +18,17 @@ from urllib.parse import quote, urlsplit
 from bridge.a2a.cards.source import WELL_KNOWN, WELL_KNOWN_OLD, split
 from bridge.a2a.protocol.interfaces import interfaces
 from bridge.secret_names import CALLER_CREDENTIAL
-from sidecar.agent.address import AgentAddress, base_path
-from sidecar.agent.card import CardSearch, FoundCard
-from sidecar.agent.client import AgentHttpClient, AgentSettings
-from sidecar.agent.responses import FAULTS
-from sidecar.agent_side.client import AgentSideClient
-from sidecar.config.options import authority
-from sidecar.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavailable, ConfigError
-from sidecar.records import Json
-from sidecar.resources.limits import AdaptiveTimeouts
-from sidecar.system.sockets import host_to_call
-from sidecar.util.background import backoff, cancel_and_wait, fair_timeout
+from sidecar.base.config.options import authority
+from sidecar.base.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavailable, ConfigError
+from sidecar.base.records import Json
+from sidecar.base.resources.limits import AdaptiveTimeouts
+from sidecar.base.system.sockets import host_to_call
+from sidecar.base.util.background import backoff, cancel_and_wait, fair_timeout
+from sidecar.host.agent_side.client import AgentSideClient
+from sidecar.relay.agent.address import AgentAddress, base_path
+from sidecar.relay.agent.card import CardSearch, FoundCard
+from sidecar.relay.agent.client import AgentHttpClient, AgentSettings
+from sidecar.relay.agent.responses import FAULTS
 
 USUAL_BASES = ("/a2a", "/agent", "/agents", "/api", "/api/a2a", "/a2a/v1", "/v1")
 SUGGESTED_MAX = 8

@@ -1,7 +1,7 @@
 """The keeper: the agent's parent. It starts and reaps the agent's processes, and inspects them for the sidecar.
 
-The sidecar's frames (``sidecar.agent_side.orders``) are pickled, each after its length. The keeper's are lines of
-JSON, and begin with a ``process.Hello``.
+The sidecar's frames (``sidecar.host.agent_side.orders``) are pickled, each after its length. The keeper's are
+lines of JSON, and begin with a ``process.Hello``.
 
 Under ``run --``, the connection is the standard input. The kernel closes
 it however the sidecar ends, and the keeper then kills the agent.
@@ -26,12 +26,12 @@ from contextlib import suppress
 from typing import Any
 
 from sidecar import __version__
-from sidecar.agent_side.tree import ProcessTree
-from sidecar.errors import SidecarError
+from sidecar.base.errors import SidecarError
+from sidecar.base.system.lineage import LAUNCH, marked_as_agent
+from sidecar.base.util import host
+from sidecar.host.agent_side.tree import ProcessTree
+from sidecar.host.workspace.pulse import recent_pulses
 from sidecar.launch import terminal
-from sidecar.system.lineage import LAUNCH, marked_as_agent
-from sidecar.util import host
-from sidecar.workspace.pulse import recent_pulses
 
 EXIT_CANNOT_RUN, EXIT_NOT_FOUND = 126, 127  # as in a shell
 CALLS_MAX = 32

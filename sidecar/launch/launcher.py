@@ -16,14 +16,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from sidecar.agent_side.client import MESSAGE_BYTES_MAX, Channel, KeeperLost
-from sidecar.agent_side.tree import ProcessTree
-from sidecar.config import Config, listener_name
-from sidecar.errors import AgentExited
+from sidecar.base.config import Config, listener_name
+from sidecar.base.errors import AgentExited
+from sidecar.base.system.lineage import KEEPER
+from sidecar.base.util.background import spawn
+from sidecar.host.agent_side.client import MESSAGE_BYTES_MAX, Channel, KeeperLost
+from sidecar.host.agent_side.tree import ProcessTree
 from sidecar.launch.process import AgentProcess, Hello, Program
 from sidecar.launch.supervision import STOP_GRACE_S, Services, Supervision
-from sidecar.system.lineage import KEEPER
-from sidecar.util.background import spawn
 
 REAP_EVERY_S = 0.5
 

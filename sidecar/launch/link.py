@@ -6,14 +6,14 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping
 
-from sidecar.agent import AgentSettings, HttpAgentLink
-from sidecar.agent.card import CardSearch
-from sidecar.agent_side import workers
-from sidecar.agent_side.client import AgentSideClient
-from sidecar.config import Config
+from sidecar.base.config import Config
+from sidecar.base.ports import AgentRun, Probe
+from sidecar.base.records import Json
+from sidecar.host.agent_side import workers
+from sidecar.host.agent_side.client import AgentSideClient
 from sidecar.launch.discovery import MISS_PAUSE_MAX_S, POLL_S, Discovery
-from sidecar.ports import AgentRun, Probe
-from sidecar.records import Json
+from sidecar.relay.agent import AgentSettings, HttpAgentLink
+from sidecar.relay.agent.card import CardSearch
 
 UNCOUNTED_HEADER = "dhp-uncounted"
 """Has the hook keep a request out of a worker's limit, unless it is a client's message in a first run."""

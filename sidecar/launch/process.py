@@ -14,9 +14,9 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 
 from bridge.lifecycle.restarts import Role
-from sidecar.agent_side.client import AgentSideClient, Channel
-from sidecar.agent_side.orders import Start
-from sidecar.agent_side.tree import KILL_POLL_S, KILL_WITHIN_S, RELAY, ProcessTree
+from sidecar.host.agent_side.client import AgentSideClient, Channel
+from sidecar.host.agent_side.orders import Start
+from sidecar.host.agent_side.tree import KILL_POLL_S, KILL_WITHIN_S, RELAY, ProcessTree
 from sidecar.runtime.agent_state.memo import ProcessMemo
 
 log = logging.getLogger(__name__)
@@ -90,7 +90,7 @@ class Attachment(msgspec.Struct):
     Attributes:
         id: is new for each keeper.
         command, env, directory, home: the agent's command, variables, working directory and home.
-        files, shared, python: see ``sidecar.proxy.startup.setup.Place``.
+        files, shared, python: see ``sidecar.recorder.proxy.startup.setup.Place``.
         network, mounts: the ids of its namespaces.
         pid: the agent's process, if that has outlived an earlier sidecar; otherwise 0.
         outputs: the files of its standard output and error.

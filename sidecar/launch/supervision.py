@@ -13,19 +13,19 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from bridge.lifecycle.restarts import Restarts
-from sidecar.agent import AgentSettings
-from sidecar.agent.address import without_queries
-from sidecar.agent_side.client import KeeperLost
-from sidecar.config import Config
-from sidecar.errors import AgentExited
+from sidecar.base.config import Config
+from sidecar.base.errors import AgentExited
+from sidecar.base.ports import Probe
+from sidecar.base.telemetry.context import PLAIN
+from sidecar.base.util.background import cancel_and_wait, fair_timeout
+from sidecar.host.agent_side.client import KeeperLost
 from sidecar.launch.advice import GENERAL, SETCAP, start_advice
 from sidecar.launch.discovery import NO_ANSWER, Discovery, Located, hinted_bases
 from sidecar.launch.link import LaunchedLink
 from sidecar.launch.process import AgentProcess, Exit, Program
-from sidecar.ports import Probe
+from sidecar.relay.agent import AgentSettings
+from sidecar.relay.agent.address import without_queries
 from sidecar.runtime.agent_state.workers import WorkerWatch
-from sidecar.telemetry.context import PLAIN
-from sidecar.util.background import cancel_and_wait, fair_timeout
 
 log = logging.getLogger(__name__)
 

@@ -9,8 +9,8 @@ import orjson
 
 from bridge.advice import Choice, Mark, case_of, quoted, takes_response
 from bridge.review import DONE, NOT_DONE
-from sidecar.errors import ConfigError
-from sidecar.records import Json
+from sidecar.base.errors import ConfigError
+from sidecar.base.records import Json
 
 _SHOW = "dhp-sidecar review show prints the command for each answer"
 

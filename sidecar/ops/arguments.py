@@ -9,10 +9,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from sidecar.config import OPTIONS, paths
-from sidecar.config.options import add
+from sidecar.base.config import OPTIONS, paths
+from sidecar.base.config.options import add
+from sidecar.base.util.command_line import moment, port, positive, reason, utf8_text, whole
 from sidecar.ops import helptext
-from sidecar.util.command_line import moment, port, positive, reason, utf8_text, whole
 
 Actions = Any
 """The result of ``add_subparsers``, for which argparse has no public type."""

@@ -16,12 +16,12 @@ from bridge.calls.stored.ledger import content_of, step_of
 from bridge.calls.stored.requests import StoredRequest
 from bridge.journal import Entry
 from bridge.step_kinds import StepKind
-from sidecar.config.recording import ANSWER_BYTES_LIMIT
+from sidecar.base.config.recording import ANSWER_BYTES_LIMIT
+from sidecar.base.telemetry.prices import list_price
+from sidecar.base.util.command_line import BOLD, visible
+from sidecar.base.util.encoding import decoded
 from sidecar.ops.inspect import OK, CommandOutput, JournalReader, NoSuchTask, read_journal, resolve
 from sidecar.ops.timeline import difference
-from sidecar.telemetry.prices import list_price
-from sidecar.util.command_line import BOLD, visible
-from sidecar.util.encoding import decoded
 
 _COMPARED_PROMPTS = 8
 """How many earlier prompts a call's messages are looked for in. An agent may hold several conversations."""

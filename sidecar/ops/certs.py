@@ -7,10 +7,10 @@ import shlex
 import sys
 from pathlib import Path
 
-from sidecar.config import paths
-from sidecar.errors import ConfigError
+from sidecar.base.config import paths
+from sidecar.base.errors import ConfigError
+from sidecar.base.util.command_line import positive, utf8_text
 from sidecar.ops.arguments import Actions, add_command
-from sidecar.util.command_line import positive, utf8_text
 
 DAYS_MAX = 3650
 _MORE = """\
@@ -44,7 +44,7 @@ def add_certs(commands: Actions) -> None:
 
 def make_certs(args: argparse.Namespace) -> int:
     """Writes the certificates, and prints their paths and the flags that use them."""
-    from sidecar.net.certs import write_files  # noqa: PLC0415 - cryptography: not for --help
+    from sidecar.base.net.certs import write_files  # noqa: PLC0415 - cryptography: not for --help
 
     if args.days > DAYS_MAX:
         raise ConfigError(

@@ -15,11 +15,13 @@ from typing import Any
 
 import orjson
 
-from sidecar.config import Config, cluster_secret, local_token
-from sidecar.config.options import LOOPBACK_FOR_WILDCARD, authority, is_loopback
-from sidecar.config.secret_files import read_tokens
-from sidecar.errors import ConfigError
-from sidecar.net.tls import TlsFiles, blocking_client_context
+from sidecar.base.config import Config, cluster_secret, local_token
+from sidecar.base.config.options import LOOPBACK_FOR_WILDCARD, authority, is_loopback
+from sidecar.base.config.secret_files import read_tokens
+from sidecar.base.errors import ConfigError
+from sidecar.base.net.tls import TlsFiles, blocking_client_context
+from sidecar.base.records import Json
+from sidecar.base.util.command_line import RED, visible
 from sidecar.ops.inspect import CommandOutput
 from sidecar.ops.orders import (
     CONSOLE,
@@ -31,8 +33,6 @@ from sidecar.ops.orders import (
     signature,
     ticket,
 )
-from sidecar.records import Json
-from sidecar.util.command_line import RED, visible
 
 TIMEOUT_S = 5.0
 CHANGED_WITHIN_S = 60.0

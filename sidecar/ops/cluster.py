@@ -12,14 +12,14 @@ import time
 from collections.abc import Iterable, Sequence
 from http import HTTPStatus
 
-from sidecar.config import Config
-from sidecar.config.options import with_scheme
-from sidecar.errors import ConfigError
+from sidecar.base.config import Config
+from sidecar.base.config.options import with_scheme
+from sidecar.base.errors import ConfigError
+from sidecar.base.records import Json
+from sidecar.base.util.command_line import BOLD, DIM, GREEN, RED, YELLOW, counted, visible
 from sidecar.ops.client import WHERE, control_request, report_failed_order, send_order
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.ops.orders import CLUSTER, MEMBERS
-from sidecar.records import Json
-from sidecar.util.command_line import BOLD, DIM, GREEN, RED, YELLOW, counted, visible
 
 _ID_SHOWN = 8
 _WIDEST = 200

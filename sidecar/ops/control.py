@@ -21,8 +21,9 @@ from starlette.types import Scope
 
 import sidecar
 from bridge.jsontext import write
-from sidecar.config import Config
-from sidecar.errors import SidecarError
+from sidecar.base.config import Config
+from sidecar.base.errors import SidecarError
+from sidecar.base.telemetry.metrics import CONTENT_TYPE, Metrics
 from sidecar.ops.operators import Operators, read_body, response
 from sidecar.ops.orders import (
     CLUSTER,
@@ -41,7 +42,6 @@ from sidecar.ops.orders import (
 )
 from sidecar.ops.readiness import NotReady
 from sidecar.ops.reviews import arguments_of, control_options
-from sidecar.telemetry.metrics import CONTENT_TYPE, Metrics
 
 Order = TypeVar("Order")
 NO_PEERS = "this sidecar has no peers: it was started without --peers"

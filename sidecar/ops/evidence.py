@@ -17,10 +17,10 @@ from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.work import is_worker_journal
 from bridge.review import decisions, resolved_receipts
+from sidecar.base.records import Json
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput, JournalReader, read_verified, resolve
 from sidecar.ops.timeline import row
 from sidecar.ops.verify import Verdict, fold_valid_prefix
-from sidecar.records import Json
 
 _OPERATOR_KINDS = (Kind.REVIEW, Kind.RESOLVED, Kind.CANCEL)
 

@@ -12,9 +12,9 @@ from bridge.errors import MalformedJson
 from bridge.journal import Entry
 from bridge.workspace.history import History, chunks_of
 from bridge.workspace.tree import Exclusions
-from sidecar.errors import ConfigError, WorkspaceError
+from sidecar.base.errors import ConfigError, WorkspaceError
+from sidecar.host.workspace.directory import Directory
 from sidecar.ops.inspect import OK, CommandOutput, JournalReader, resolve
-from sidecar.workspace.directory import Directory
 
 
 def write_files(reader: JournalReader, screen: CommandOutput, prefix: str, into: Path, step: str = "") -> int:

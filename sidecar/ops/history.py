@@ -29,7 +29,7 @@ from bridge.lifecycle.states import FINAL, TRANSITIONS, State
 from bridge.lifecycle.work import is_worker_journal
 from bridge.review import DONE
 from bridge.step_kinds import StepKind, kind_of_entry
-from sidecar.records import Json
+from sidecar.base.records import Json
 
 UNREADABLE = (BridgeError, AttributeError, TypeError, KeyError, ValueError, IndexError)
 """The errors that reading a body of an unexpected shape can raise."""

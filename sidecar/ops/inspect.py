@@ -32,14 +32,25 @@ from bridge.lifecycle.work import is_worker_journal, task_of_work
 from bridge.protection import LATE_TASK_KEY, LATE_USE_KEY, Protection, last_late_use
 from bridge.steps.attribution import REFUSED_KEY
 from bridge.workspace.steps import summary
-from sidecar.errors import ConfigError, SidecarError, StoreCorrupt
+from sidecar.base.errors import ConfigError, SidecarError, StoreCorrupt
+from sidecar.base.ports import StoreInspector
+from sidecar.base.records import Caller, ListQuery, SessionRow, TaskView
+from sidecar.base.util.command_line import (
+    BOLD,
+    CONTROL,
+    CYAN,
+    GREEN,
+    RED,
+    YELLOW,
+    counted,
+    harmless,
+    paint,
+    visible,
+)
+from sidecar.base.util.host import home
 from sidecar.ops.timeline import command_steps, day, file_steps, rows, short_state, timeline
 from sidecar.ops.verify import Stored, Verdict, fold_valid_prefix, read_export, verify
-from sidecar.ports import StoreInspector
-from sidecar.records import Caller, ListQuery, SessionRow, TaskView
 from sidecar.runtime.agent_state.contexts import reply_key
-from sidecar.util.command_line import BOLD, CONTROL, CYAN, GREEN, RED, YELLOW, counted, harmless, paint, visible
-from sidecar.util.host import home
 
 # -----------------------------------------------------------------------------------------------------------------
 # Listing, display, verification and export of journals.

@@ -8,7 +8,7 @@ from contextlib import suppress
 from bridge.consensus.placement import MEMBERS, VOTERS_PER_HANDOFF, member_list
 from bridge.errors import BridgeError
 from bridge.jsontext import parse
-from sidecar.errors import ConfigError
+from sidecar.base.errors import ConfigError
 from sidecar.ops.inspect import JournalReader
 from sidecar.ops.reviews import CONTROL_OPTIONS
 

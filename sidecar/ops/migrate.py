@@ -6,10 +6,10 @@ from contextlib import closing
 from dataclasses import asdict
 from pathlib import Path
 
-from sidecar.config import Config
-from sidecar.config.paths import SQLITE
-from sidecar.config.store_url import DEFAULT_SCHEMA, PostgresUrl, is_postgres, redacted
-from sidecar.errors import ConfigError, StoreCorrupt
+from sidecar.base.config import Config
+from sidecar.base.config.paths import SQLITE
+from sidecar.base.config.store_url import DEFAULT_SCHEMA, PostgresUrl, is_postgres, redacted
+from sidecar.base.errors import ConfigError, StoreCorrupt
 from sidecar.ops import stored_keys
 from sidecar.ops.inspect import OK, CommandOutput, verdict_of
 from sidecar.ops.readonly import open_journals

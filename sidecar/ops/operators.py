@@ -24,12 +24,13 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from sidecar.config.local_token import LocalToken
-from sidecar.config.options import is_loopback
-from sidecar.config.secret_files import read_tokens, worker_token
-from sidecar.errors import ConfigError, Overloaded, RequirementUnmet
-from sidecar.net import bodies
-from sidecar.net.callers import caller_of, can_read_store, identify
+from sidecar.base.config.local_token import LocalToken
+from sidecar.base.config.options import is_loopback
+from sidecar.base.config.secret_files import read_tokens, worker_token
+from sidecar.base.errors import ConfigError, Overloaded, RequirementUnmet
+from sidecar.base.net import bodies
+from sidecar.base.net.callers import caller_of, can_read_store, identify
+from sidecar.base.util.reloading import Reloading
 from sidecar.ops.orders import (
     ASK_AN_OPERATOR,
     DRAIN,
@@ -41,7 +42,6 @@ from sidecar.ops.orders import (
     signature,
     ticket,
 )
-from sidecar.util.reloading import Reloading
 
 BODY_MAX = 16 << 10
 NONCE_S = 60

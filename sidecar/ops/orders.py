@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 
 import orjson
 
-from sidecar.errors import ErasurePending, OrderRefused, SidecarError
-from sidecar.records import MemberOrder, TaskOrder
-from sidecar.util.command_line import REASON_MAX, visible
+from sidecar.base.errors import ErasurePending, OrderRefused, SidecarError
+from sidecar.base.records import MemberOrder, TaskOrder
+from sidecar.base.util.command_line import REASON_MAX, visible
 
 Change = Callable[[MemberOrder], Awaitable[Mapping[str, Any]]]
 CarryOut = Callable[[TaskOrder], Awaitable[Mapping[str, Any]]]

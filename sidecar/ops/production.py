@@ -15,16 +15,16 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from bridge.protection import HOW_TO_ATTACH, NOT_ATTACHED
-from sidecar.config import Config
-from sidecar.config.store_url import PostgresUrl
-from sidecar.errors import StoreError
+from sidecar.base.config import Config
+from sidecar.base.config.store_url import PostgresUrl
+from sidecar.base.errors import StoreError
+from sidecar.base.records import Encryption
+from sidecar.base.telemetry.metrics import Metrics
+from sidecar.base.util import text_files
 from sidecar.ops.operators import Operators
 from sidecar.ops.orders import PRODUCTION
 from sidecar.ops.readiness import NotReady
-from sidecar.records import Encryption
 from sidecar.store.backends import backend_for, postgres_backend
-from sidecar.telemetry.metrics import Metrics
-from sidecar.util import text_files
 
 SCRAPED_WITHIN_S, CERTIFICATE_DAYS = 300, 14
 

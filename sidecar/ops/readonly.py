@@ -11,8 +11,8 @@ from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import BinaryIO
 
-from sidecar.config import Config, paths
-from sidecar.errors import ConfigError
+from sidecar.base.config import Config, paths
+from sidecar.base.errors import ConfigError
 from sidecar.ops import inspect
 from sidecar.ops.calls import calls
 from sidecar.ops.evidence import evidence, replay

@@ -17,12 +17,12 @@ from bridge.entries import parse_entry
 from bridge.errors import BridgeError
 from bridge.journal import Entry, Kind
 from bridge.jsontext import parse, write
-from sidecar.config import OPTIONS, Config
-from sidecar.config.options import LOOPBACK_FOR_WILDCARD, authority
-from sidecar.errors import StoreError
-from sidecar.ports.store import KeyValue
-from sidecar.records import Json
-from sidecar.util.command_line import visible
+from sidecar.base.config import OPTIONS, Config
+from sidecar.base.config.options import LOOPBACK_FOR_WILDCARD, authority
+from sidecar.base.errors import StoreError
+from sidecar.base.ports.store import KeyValue
+from sidecar.base.records import Json
+from sidecar.base.util.command_line import visible
 
 log = logging.getLogger(__name__)
 

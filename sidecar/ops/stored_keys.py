@@ -10,12 +10,12 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from sidecar.config import Config
-from sidecar.config.secret_files import SECRET_LEAST, KeyFile
-from sidecar.errors import ConfigError
+from sidecar.base.config import Config
+from sidecar.base.config.secret_files import SECRET_LEAST, KeyFile
+from sidecar.base.errors import ConfigError
+from sidecar.base.util.files import sync
 from sidecar.ops.readonly import open_journals
 from sidecar.store.backends import postgres_backend
-from sidecar.util.files import sync
 
 HAS_KEY = "the key file has the stored key, in session "
 """The prefix of a stored value's name. Only a sidecar that finds a key in the database writes one."""

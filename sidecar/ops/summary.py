@@ -23,6 +23,7 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from bridge.protection import PROTECTED
 from bridge.steps.attribution import REFUSED_KEY
+from sidecar.base.util.command_line import BOLD, counted, visible
 from sidecar.ops import inspect
 from sidecar.ops.calls import call_log
 from sidecar.ops.history import History, Interruption
@@ -30,7 +31,6 @@ from sidecar.ops.inspect import CommandOutput, JournalReader
 from sidecar.ops.reviews import CONTROL_OPTIONS, send_arguments
 from sidecar.ops.timeline import day, file_steps, warnings_of
 from sidecar.ops.verify import fold_valid_prefix
-from sidecar.util.command_line import BOLD, counted, visible
 
 Line = tuple[str, str]
 """A label, which may be empty, and its text."""

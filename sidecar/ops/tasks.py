@@ -27,8 +27,10 @@ from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import PRINCIPAL, is_worker_journal
 from bridge.review import DONE, NOT_DONE
-from sidecar.config import Config
-from sidecar.errors import ConfigError, ErasurePending, OrderRefused, StoreCorrupt
+from sidecar.base.config import Config
+from sidecar.base.errors import ConfigError, ErasurePending, OrderRefused, StoreCorrupt
+from sidecar.base.records import Json, TaskOrder, TaskView
+from sidecar.base.util.command_line import BOLD, GREEN, RED, visible
 from sidecar.ops import inspect
 from sidecar.ops.answers import order_of
 from sidecar.ops.calls import print_questioned
@@ -42,9 +44,7 @@ from sidecar.ops.reviews import CONTROL_OPTIONS, advice_lines, command_arguments
 from sidecar.ops.summary import show_summary
 from sidecar.ops.timeline import day
 from sidecar.ops.verify import fold_valid_prefix
-from sidecar.records import Json, TaskOrder, TaskView
 from sidecar.store.backends import backend_for
-from sidecar.util.command_line import BOLD, GREEN, RED, visible
 
 Direct = Callable[[TaskOrder], Json]
 _ORDER_FIELDS = ("why", "to", "force", "deadline", "step", "review")

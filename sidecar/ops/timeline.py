@@ -31,9 +31,9 @@ from bridge.step_kinds import StepKind, kind_of_entry
 from bridge.workspace import history as file_history
 from bridge.workspace.steps import steps
 from bridge.workspace.tree import listed, unescaped
+from sidecar.base.records import Json
+from sidecar.base.util.command_line import BOLD, CYAN, DIM, GREEN, RED, YELLOW, counted, paint, visible
 from sidecar.ops.history import History
-from sidecar.records import Json
-from sidecar.util.command_line import BOLD, CYAN, DIM, GREEN, RED, YELLOW, counted, paint, visible
 
 FOLD_FROM = 4
 _WARNING_MAX = 200

@@ -23,11 +23,11 @@ from bridge.lifecycle.erasure import erased_by, is_erased, outline
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import Work, is_worker_journal
+from sidecar.base.records import Caller, TaskView
+from sidecar.base.util import text_files
+from sidecar.base.util.command_line import visible
 from sidecar.ops.timeline import day
-from sidecar.records import Caller, TaskView
 from sidecar.runtime.journals.views import UNLOAD_BYTES, row_of
-from sidecar.util import text_files
-from sidecar.util.command_line import visible
 
 
 @dataclass(frozen=True, slots=True)

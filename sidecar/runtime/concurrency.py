@@ -9,9 +9,9 @@ from functools import partial
 from typing import Any, TypeVar
 
 from bridge.a2a.protocol.faults import A2AFault
-from sidecar.errors import StoreUnavailable
-from sidecar.resources import memory
-from sidecar.util.background import cancel_all, report, spawn
+from sidecar.base.errors import StoreUnavailable
+from sidecar.base.resources import memory
+from sidecar.base.util.background import cancel_all, report, spawn
 
 # -----------------------------------------------------------------------------------------------------------------
 # Background asyncio tasks: keeps them safe from the garbage collector and logs their failures.

@@ -12,15 +12,15 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.recovery import ATTEMPTS_MAX
 from bridge.lifecycle.sender import ADOPTED
 from bridge.protection import moves_without_repeat, review_before_rerun
-from sidecar.agent_side.client import AgentSideClient
-from sidecar.config import Config
-from sidecar.ports import Clock, Observer
-from sidecar.records import Json
+from sidecar.base.config import Config
+from sidecar.base.ports import Clock, Observer
+from sidecar.base.records import Json
+from sidecar.base.util import host
+from sidecar.host.agent_side.client import AgentSideClient
 from sidecar.runtime.shutdown import Shutdown
-from sidecar.util import host
 
 if TYPE_CHECKING:
-    from sidecar.telemetry.spans import Tracing
+    from sidecar.base.telemetry.spans import Tracing
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from sidecar.errors import StoreError
+from sidecar.base.errors import StoreError
 from sidecar.runtime.agent_state.runs import CALL_WAIT_S
 from sidecar.runtime.sessions import OwnLease
 

@@ -14,12 +14,12 @@ from contextlib import suppress
 
 from bridge.a2a.auth import requirements as rules
 from bridge.a2a.auth.requirements import Declaration, Requirement
-from sidecar.config import Config
-from sidecar.config.callers import AuthOptions
-from sidecar.errors import ConfigError, RequirementUnmet, StoreError
-from sidecar.ports import KeyValue
-from sidecar.records import Json
-from sidecar.util.background import wait_for_event
+from sidecar.base.config import Config
+from sidecar.base.config.callers import AuthOptions
+from sidecar.base.errors import ConfigError, RequirementUnmet, StoreError
+from sidecar.base.ports import KeyValue
+from sidecar.base.records import Json
+from sidecar.base.util.background import wait_for_event
 
 log = logging.getLogger(__name__)
 

@@ -11,10 +11,10 @@ from collections.abc import Mapping
 from bridge.a2a.protocol.dialect import CANCELED, INTERRUPTED, TERMINAL_STATES
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.lifecycle.states import FINAL
-from sidecar.errors import StoreError
-from sidecar.failpoints import reach
-from sidecar.records import AcceptedMessage, Caller, Json, ListPage, ListQuery, SendCall, Use
-from sidecar.resources import memory
+from sidecar.base.errors import StoreError
+from sidecar.base.failpoints import reach
+from sidecar.base.records import AcceptedMessage, Caller, Json, ListPage, ListQuery, SendCall, Use
+from sidecar.base.resources import memory
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.journals.notices import retryable, task_ended_error

@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Iterable, Sequence
 
 from bridge.consensus.lease import Lease, may_write, renewed
-from sidecar.ports import Leases
-from sidecar.records import SessionRow
+from sidecar.base.ports import Leases
+from sidecar.base.records import SessionRow
+from sidecar.base.util.background import wait_for_event
 from sidecar.runtime.environment import Environment
-from sidecar.util.background import wait_for_event
 
 RECENT_S = 0.5
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from sidecar.config.store_url import is_postgres
-from sidecar.errors import ConfigError
-from sidecar.ports import Backend, Store
+from sidecar.base.config.store_url import is_postgres
+from sidecar.base.errors import ConfigError
+from sidecar.base.ports import Backend, Store
 
 if TYPE_CHECKING:
     from sidecar.store.postgres.backend import PostgresBackend

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from bridge.consensus.quorum import Append
-from sidecar.errors import StoreUnavailable
-from sidecar.resources.limits import QUEUE_CHARGE_MAX
+from sidecar.base.errors import StoreUnavailable
+from sidecar.base.resources.limits import QUEUE_CHARGE_MAX
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from typing import Any
 import orjson
 
 from bridge.journal import NO_FENCE, Entry, Kind
-from sidecar.records import ScannedTask, TaskScan
+from sidecar.base.records import ScannedTask, TaskScan
 from sidecar.store.metering import usage_members
 from sidecar.store.sealing import opened
 

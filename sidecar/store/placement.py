@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import TypeVar
 
 from bridge.journal import Fence
-from sidecar.records import HandoffRow, Json
+from sidecar.base.records import HandoffRow, Json
 
 T = TypeVar("T")
 

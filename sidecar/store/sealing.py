@@ -17,8 +17,8 @@ from collections.abc import Collection, Iterable
 from typing import Final, TypeVar
 
 from bridge.journal import BULK_BEGINS, Kind
-from sidecar.config.content_keys import VARIABLE, ciphers, retired_fingerprints
-from sidecar.errors import StoreCorrupt, StoreKeyMissing
+from sidecar.base.config.content_keys import VARIABLE, ciphers, retired_fingerprints
+from sidecar.base.errors import StoreCorrupt, StoreKeyMissing
 from sidecar.store.metering import METERED_HEAD, METERED_TAIL, usage_members
 
 ENDS: Final = b'"}\t\n'

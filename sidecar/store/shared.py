@@ -13,7 +13,7 @@ from itertools import accumulate
 from typing import Final
 
 from bridge.journal import Entry, Kind, is_bulk
-from sidecar.errors import StoreCorrupt
+from sidecar.base.errors import StoreCorrupt
 from sidecar.store.sealing import opened
 
 BYTES_MIN: Final = 1024

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
-from sidecar.errors import StoreUnavailable
+from sidecar.base.errors import StoreUnavailable
 
 P = ParamSpec("P")
 T = TypeVar("T")

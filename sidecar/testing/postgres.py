@@ -20,7 +20,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Self
 
-from sidecar.errors import ConfigError
+from sidecar.base.errors import ConfigError
 from sidecar.testing.processes import DEADLINE_S, free_port
 
 USER = "dhp"

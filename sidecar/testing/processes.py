@@ -26,10 +26,10 @@ from typing import Any, ClassVar
 
 import httpx
 
-from sidecar.config.store_url import is_postgres
-from sidecar.config.tls import PORT_NAMES, TlsOptions
+from sidecar.base.config.store_url import is_postgres
+from sidecar.base.config.tls import PORT_NAMES, TlsOptions
+from sidecar.base.util.host import VARIABLE
 from sidecar.testing.nursery import ForkedProcess
-from sidecar.util.host import VARIABLE
 
 DEADLINE_S = 30.0
 """The default timeout, meant only to detect hangs."""
@@ -111,7 +111,7 @@ class Process:
         env: additional environment variables. Of this process's ``DHP_*``, only ``DHP_PORTABLE`` is inherited.
         directory: the directory of the log file.
         probe: a URL that returns 200 once the process is ready.
-        failpoints: failpoints for the first start only (``sidecar.failpoints``).
+        failpoints: failpoints for the first start only (``sidecar.base.failpoints``).
 
     Attributes:
         log: the log file.
@@ -151,7 +151,7 @@ class Process:
         return inherited | self._env
 
     def start(self, failpoints: str = "") -> None:
-        """Starts or restarts the process, with failpoints (``sidecar.failpoints``) for this start only."""
+        """Starts or restarts the process, with failpoints (``sidecar.base.failpoints``) for this start only."""
         assert not self.alive, f"{self.name} is already running"
         env = ({"DHP_FAILPOINTS": failpoints, "DHP_FAILPOINTS_OK": "1"} if failpoints else {}) | self.environment
         with self.log.open("ab") as log:

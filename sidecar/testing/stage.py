@@ -127,7 +127,7 @@ class Stage:
         Args:
             agent: the sidecar's agent or its URL; "" for a gateway.
             name: the sidecar's name; it should be unique unless the test is about duplicate names.
-            failpoints: failpoints for the first start only (``sidecar.failpoints``).
+            failpoints: failpoints for the first start only (``sidecar.base.failpoints``).
             options: sidecar options, with ``__`` in place of a dot (``lease__ttl_ms=600``).
         """
         taken = [process.name for process in self.processes]

@@ -24,15 +24,16 @@ import orjson
 
 import sidecar
 from bridge.consensus.placement import MEMBERS
-from sidecar.config import Config, cluster_secret, fallback_secrets
-from sidecar.config.keys import KeyRing
-from sidecar.config.secret_files import KeyFile
-from sidecar.config.store_url import redacted
-from sidecar.errors import ConfigError, SchemaNewer, SecretUnreadable, StoreCorrupt
+from sidecar.base.config import Config, cluster_secret, fallback_secrets
+from sidecar.base.config.keys import KeyRing
+from sidecar.base.config.secret_files import KeyFile
+from sidecar.base.config.store_url import redacted
+from sidecar.base.errors import ConfigError, SchemaNewer, SecretUnreadable, StoreCorrupt
+from sidecar.base.records import Encryption, Json
+from sidecar.base.util.command_line import visible
 from sidecar.ops.inspect import OK, CommandOutput, verdict_of
 from sidecar.ops.readonly import open_journals
-from sidecar.push.vault import Vault
-from sidecar.records import Encryption, Json
+from sidecar.relay.push.vault import Vault
 from sidecar.store import sealing
 from sidecar.store.backends import postgres_backend
 from sidecar.store.sqlite import encryption
@@ -40,7 +41,6 @@ from sidecar.store.sqlite import snapshot as snapshots
 from sidecar.store.sqlite.connection import auxiliary_path, translate_errors
 from sidecar.store.sqlite.snapshot import Snapshot
 from sidecar.tools.encrypt import encrypt_copy
-from sidecar.util.command_line import visible
 
 FORMAT: Final = 1
 MANIFEST, DATABASE = "manifest.json", "journal.db"

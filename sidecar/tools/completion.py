@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import argparse
 
+from sidecar.base.util.command_line import print_line
 from sidecar.ops.arguments import Actions, add_command, all_arguments
-from sidecar.util.command_line import print_line
 
 _ABOUT = "print the script that lets a shell complete commands and flags"
 _INSTALL = """\

@@ -26,22 +26,22 @@ from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, INTERRUPTED, V10
 from bridge.a2a.protocol.interfaces import interfaces
 from bridge.jsontext import object_at
 from bridge.protection import HOW_TO_ATTACH, NOT_ATTACHED
-from sidecar.agent import AgentSettings, HttpAgentLink
-from sidecar.agent.address import AgentAddress, UnusableCard, loopback_port, request_target, without_queries
-from sidecar.agent.endpoint import Endpoint, ProbeGrade, Survey
-from sidecar.agent.responses import CONNECTION_REFUSED
-from sidecar.agent_side.listeners import runs_as_this_user
-from sidecar.config import Config
-from sidecar.config.options import is_loopback
-from sidecar.errors import AgentError, AgentRefuses, ConfigError
+from sidecar.base.config import Config
+from sidecar.base.config.options import is_loopback
+from sidecar.base.errors import AgentError, AgentRefuses, ConfigError
+from sidecar.base.ports import EndKind, RunEnd
+from sidecar.base.records import Json
+from sidecar.base.util.command_line import counted, visible
+from sidecar.host.agent_side.listeners import runs_as_this_user
 from sidecar.launch.directory import AttachDirectory
 from sidecar.ops.client import WHERE, control_request
 from sidecar.ops.orders import PRODUCTION
 from sidecar.ops.production import SAME_USER
 from sidecar.ops.timeline import short_state
-from sidecar.ports import EndKind, RunEnd
-from sidecar.records import Json
-from sidecar.util.command_line import counted, visible
+from sidecar.relay.agent import AgentSettings, HttpAgentLink
+from sidecar.relay.agent.address import AgentAddress, UnusableCard, loopback_port, request_target, without_queries
+from sidecar.relay.agent.endpoint import Endpoint, ProbeGrade, Survey
+from sidecar.relay.agent.responses import CONNECTION_REFUSED
 
 START_WAIT_S, REPLY_WAIT_S = 20.0, 120.0
 _RETRY_S = 0.2

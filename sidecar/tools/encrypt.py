@@ -8,13 +8,13 @@ from pathlib import Path
 
 import click
 
+from sidecar.base.config import Config
+from sidecar.base.config.content_keys import retired_fingerprints
+from sidecar.base.errors import ConfigError
+from sidecar.base.records import Encryption
 from sidecar.cluster.encryption import KEEP_THE_KEY, require_key, turn_on
 from sidecar.cluster.leases import INCARNATION
-from sidecar.config import Config
-from sidecar.config.content_keys import retired_fingerprints
-from sidecar.errors import ConfigError
 from sidecar.ops.readonly import open_journals
-from sidecar.records import Encryption
 from sidecar.store.backends import backend_for
 
 _STEPS = 1000

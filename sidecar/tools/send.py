@@ -23,17 +23,17 @@ from bridge.a2a.protocol.extension import FORGOTTEN, RESTORED, REVIEW, STATUS, U
 from bridge.advice import command_line
 from bridge.jsontext import object_at, write
 from bridge.lifecycle.states import State
-from sidecar.agent import AgentSettings, HttpAgentLink
-from sidecar.agent.address import without_queries
-from sidecar.config import OPTIONS, WILDCARDS, Config
-from sidecar.config.options import authority, parse
-from sidecar.config.secret_files import read_authorization
-from sidecar.errors import AgentError, AgentRefuses, SidecarError
-from sidecar.net.tls import TlsFiles
-from sidecar.ports import AgentRun, EndKind, RunEnd
-from sidecar.records import Json
+from sidecar.base.config import OPTIONS, WILDCARDS, Config
+from sidecar.base.config.options import authority, parse
+from sidecar.base.config.secret_files import read_authorization
+from sidecar.base.errors import AgentError, AgentRefuses, SidecarError
+from sidecar.base.net.tls import TlsFiles
+from sidecar.base.ports import AgentRun, EndKind, RunEnd
+from sidecar.base.records import Json
+from sidecar.base.util.command_line import harmless
+from sidecar.relay.agent import AgentSettings, HttpAgentLink
+from sidecar.relay.agent.address import without_queries
 from sidecar.runtime.journals.notices import NOT_BEGUN
-from sidecar.util.command_line import harmless
 
 RETRY_S = 0.1
 PROGRESS_DATA_MAX = 400

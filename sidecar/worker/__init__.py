@@ -18,6 +18,8 @@ a host may share (docs/reference/workers.md)::
     with claim(store, handoff, worker_id="w1") as work:
         work.complete({"counted": 50})
 
+The subpackages ``api``, ``mcp``, ``shipping`` and ``supervisor`` are the services around that library.
+
 Names are imported lazily: importing this package loads no server library, no database and no A2A SDK.
 """
 
@@ -27,19 +29,19 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from sidecar.errors import ApprovalDenied as ApprovalDenied
-    from sidecar.errors import BadInput as BadInput
-    from sidecar.errors import BudgetExhausted as BudgetExhausted
-    from sidecar.errors import CapabilityDenied as CapabilityDenied
-    from sidecar.errors import Ended as Ended
-    from sidecar.errors import Fenced as Fenced
-    from sidecar.errors import Held as Held
-    from sidecar.errors import NotNow as NotNow
-    from sidecar.errors import ResultRejected as ResultRejected
-    from sidecar.errors import SidecarError as SidecarError
-    from sidecar.errors import StoreError as StoreError
-    from sidecar.errors import UnknownHandoff as UnknownHandoff
-    from sidecar.errors import WorkError as WorkError
+    from sidecar.base.errors import ApprovalDenied as ApprovalDenied
+    from sidecar.base.errors import BadInput as BadInput
+    from sidecar.base.errors import BudgetExhausted as BudgetExhausted
+    from sidecar.base.errors import CapabilityDenied as CapabilityDenied
+    from sidecar.base.errors import Ended as Ended
+    from sidecar.base.errors import Fenced as Fenced
+    from sidecar.base.errors import Held as Held
+    from sidecar.base.errors import NotNow as NotNow
+    from sidecar.base.errors import ResultRejected as ResultRejected
+    from sidecar.base.errors import SidecarError as SidecarError
+    from sidecar.base.errors import StoreError as StoreError
+    from sidecar.base.errors import UnknownHandoff as UnknownHandoff
+    from sidecar.base.errors import WorkError as WorkError
     from sidecar.worker.adapters import Adapter as Adapter
     from sidecar.worker.adapters import FileEffect as FileEffect
     from sidecar.worker.adapters import HttpEffect as HttpEffect
@@ -89,7 +91,7 @@ if TYPE_CHECKING:
     from sidecar.worker.transport import transport_ship_envelope as transport_ship_envelope
 
 _HOMES = {
-    "sidecar.errors": (
+    "sidecar.base.errors": (
         "ApprovalDenied", "BadInput", "BudgetExhausted", "CapabilityDenied", "Ended", "Fenced", "Held", "NotNow",
         "ResultRejected", "SidecarError", "StoreError", "UnknownHandoff", "WorkError",
     ),

@@ -20,9 +20,9 @@ from urllib.request import HTTPRedirectHandler, Request, build_opener
 
 from bridge.errors import MalformedJson
 from bridge.jsontext import parse
-from sidecar.errors import BadInput
-from sidecar.util.files import sync
-from sidecar.util.host import flush
+from sidecar.base.errors import BadInput
+from sidecar.base.util.files import sync
+from sidecar.base.util.host import flush
 from sidecar.worker import validation
 from sidecar.worker.ledger import NOT_DONE
 

@@ -1,6 +1,6 @@
 """The worker API's errors under the names that dhp-protocol gives them (docs/reference/dhp-protocol.md)."""
 
-from sidecar.errors import (
+from sidecar.base.errors import (
     ApprovalDenied,
     ApprovalRequired,
     BadInput,

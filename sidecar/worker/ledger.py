@@ -13,7 +13,7 @@ from enum import Enum
 from typing import Any, Final
 
 from bridge.review import NOT_DONE as NOT_HAPPENED
-from sidecar.errors import Held, NotNow, WorkError
+from sidecar.base.errors import Held, NotNow, WorkError
 
 log = logging.getLogger(__name__)
 

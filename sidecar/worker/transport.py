@@ -12,15 +12,15 @@ from bridge.errors import BridgeError, RecordRefused
 from bridge.lifecycle.work import Work
 from bridge.transport.ingest import Received, continuation, read_log
 from bridge.transport.records import Takeover
-from sidecar.errors import BadInput, TamperError, TransportError
-from sidecar.transport import logs, settings
-from sidecar.transport.settings import DHPConfig
+from sidecar.base.errors import BadInput, TamperError, TransportError
 from sidecar.worker import validation
 from sidecar.worker.handoffs.claims import claim, recover
 from sidecar.worker.handoffs.context import TaskContext
 from sidecar.worker.handoffs.contract import check_schema
 from sidecar.worker.handoffs.queries import last_checkpoint
 from sidecar.worker.handoffs.transfer import import_entries
+from sidecar.worker.shipping import logs, settings
+from sidecar.worker.shipping.settings import DHPConfig
 from sidecar.worker.storage.store import Store, check_store
 
 log = logging.getLogger(__name__)

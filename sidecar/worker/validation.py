@@ -15,7 +15,7 @@ from typing import Any, Final
 from bridge.errors import BadBudget, MalformedJson
 from bridge.jsontext import parse, write_checked
 from bridge.lifecycle.budget import amount as checked_amount
-from sidecar.errors import BadInput
+from sidecar.base.errors import BadInput
 
 # -----------------------------------------------------------------------------------------------------------------
 # Checks of single arguments.

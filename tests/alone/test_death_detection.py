@@ -9,9 +9,9 @@ import time
 
 import pytest
 
-from sidecar.agent import AgentSettings, HttpAgentLink
-from sidecar.errors import AgentTimeout
-from sidecar.ports import EndKind, Probe
+from sidecar.base.errors import AgentTimeout
+from sidecar.base.ports import EndKind, Probe
+from sidecar.relay.agent import AgentSettings, HttpAgentLink
 from tests.integration.agent.test_process import first_task, params, states
 from tests.integration.support.agent_link import drain
 from tests.integration.support.agents import agent_process

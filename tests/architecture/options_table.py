@@ -1,11 +1,11 @@
-"""The table of docs/reference/options.md, written from the one in ``sidecar/config``."""
+"""The table of docs/reference/options.md, written from the one in ``sidecar/base/config``."""
 
 from __future__ import annotations
 
 import re
 
-from sidecar.config import OPTIONS
-from sidecar.config.options import Option
+from sidecar.base.config import OPTIONS
+from sidecar.base.config.options import Option
 from tests.architecture.sources import ROOT
 
 PAGE = ROOT / "docs" / "reference" / "options.md"

@@ -13,10 +13,10 @@ from functools import cache
 from pathlib import Path
 
 import bridge.errors
-import sidecar.errors
+import sidecar.base.errors
+from sidecar.base.config import OPTIONS
+from sidecar.base.telemetry.metrics import COUNTERS, PREFIX, prometheus_name
 from sidecar.cli import GROUPS, build
-from sidecar.config import OPTIONS
-from sidecar.telemetry.metrics import COUNTERS, PREFIX, prometheus_name
 from sidecar.testing import Stage, free_port, wait_for
 
 CONTROL = (
@@ -112,7 +112,7 @@ async def _scrape() -> str:
 
 def errors() -> str:
     """The codes of the sidecar's errors."""
-    return _codes(str(sidecar.errors.__doc__))
+    return _codes(str(sidecar.base.errors.__doc__))
 
 
 def rule_errors() -> str:

@@ -17,9 +17,10 @@ from markdown.extensions.toc import slugify
 import sidecar
 from bridge.a2a.protocol import extension
 from bridge.a2a.protocol.extension import URI
-from sidecar import errors, worker
+from sidecar import worker
+from sidecar.base import errors
+from sidecar.base.config import OPTIONS, load
 from sidecar.cli import COMMANDS, build
-from sidecar.config import OPTIONS, load
 from tests.architecture import options_table, reference_tables
 from tests.architecture.sources import ALL, ROOT, sources
 

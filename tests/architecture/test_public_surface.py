@@ -11,14 +11,14 @@ import sys
 import pytest
 
 import bridge.errors
-import sidecar.errors
+import sidecar.base.errors
 from bridge.errors import BridgeError, InvariantViolation
 from bridge.journal import TERMINAL, Kind
-from sidecar.config import OPTIONS
-from sidecar.errors import SidecarError
+from sidecar.base.config import OPTIONS
+from sidecar.base.errors import SidecarError
 from tests.architecture.sources import ROOT, sources
 
-TREES = ((bridge.errors, BridgeError), (sidecar.errors, SidecarError))
+TREES = ((bridge.errors, BridgeError), (sidecar.base.errors, SidecarError))
 
 
 def classes(module: object, base: type[BaseException]) -> dict[str, type[BaseException]]:

@@ -42,7 +42,13 @@ def test_no_background_task_can_fail_unnoticed() -> None:
     unsupervised = []
     for source in PRODUCT_ONLY:
         if source.name.startswith(
-            ("sidecar/util/background", "sidecar/main", "sidecar/launch/", "sidecar/tools/", "sidecar/testing/")
+            (
+                "sidecar/base/util/background",
+                "sidecar/main",
+                "sidecar/launch/",
+                "sidecar/tools/",
+                "sidecar/testing/",
+            )
         ):
             continue
         groups = re.findall(r"TaskGroup\(\) as (\w+)", source.text)

@@ -1,7 +1,7 @@
 """A sidecar dies at each failpoint around its commits, and nothing is lost or duplicated.
 
 Each scenario passes several failpoints in turn on one stage, and scenarios run concurrently. The last test
-compares them with ``sidecar.failpoints``, so a new failpoint needs a scenario.
+compares them with ``sidecar.base.failpoints``, so a new failpoint needs a scenario.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from sidecar.failpoints import POINTS
+from sidecar.base.failpoints import POINTS
 from tests.chaos.dying import PATIENCE_S, Cast, plain, tagged
 from tests.integration.support.recording import Json
 from tests.integration.support.stage import wait_for

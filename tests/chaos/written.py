@@ -14,7 +14,7 @@ from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain, genesis
 from bridge.jsontext import write
 from bridge.lifecycle.envelope import MessageKey, digest_of_message, handoff_id, intent_of_message, task_id
 from bridge.lifecycle.handoff import Handoff
-from sidecar.records import Caller
+from sidecar.base.records import Caller
 from sidecar.runtime.environment import HostClock
 from sidecar.runtime.journals.views import row_of
 from sidecar.store.sqlite.store import SqliteStore

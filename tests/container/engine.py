@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from sidecar.errors import ConfigError
+from sidecar.base.errors import ConfigError
 from sidecar.testing.postgres import find_binaries
 from tests.overlay import overlay
 from tests.pidfd import pidfd_open

@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from socketserver import StreamRequestHandler, ThreadingTCPServer
 
-from sidecar.net.certs import Authority
+from sidecar.base.net.certs import Authority
 from sidecar.testing.postgres import PostgresServer
 from tests.integration.support.mail_server import mail_server
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.ports import Voter
+from sidecar.base.ports import Voter
 from sidecar.store.backends import backend_for
 from sidecar.store.sqlite.store import SqliteStore
 from sidecar.store.sqlite.voter import LocalVoter

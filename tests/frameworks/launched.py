@@ -15,7 +15,7 @@ from pathlib import Path
 
 import psutil
 
-from sidecar.net.certs import Authority
+from sidecar.base.net.certs import Authority
 from sidecar.testing.processes import free_port, wait_for
 from tests.frameworks.catalog import AGENTS, NO_TELEMETRY
 from tests.frameworks.environments import node_modules, python_of

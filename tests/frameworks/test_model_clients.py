@@ -13,7 +13,7 @@ import pytest
 
 from bridge.journal import Kind
 from bridge.lifecycle.handoff import Handoff
-from sidecar.net.certs import write_files
+from sidecar.base.net.certs import write_files
 from sidecar.testing.processes import free_port, wait_for
 from tests.frameworks.model_clients.providers import KEY, TOKENS, Providers, Traffic
 from tests.frameworks.processes import Launcher

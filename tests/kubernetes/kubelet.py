@@ -15,7 +15,7 @@ import signal
 import sys
 from pathlib import Path
 
-from sidecar.config import load, validate_for_run
+from sidecar.base.config import load, validate_for_run
 from sidecar.testing import Process, free_port, wait_for
 from tests.kubernetes.tools import named, workloads
 

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 import sidecar
-from sidecar.config import load
+from sidecar.base.config import load
 from tests.architecture.sources import ROOT
 from tests.hosts.support.release import checked_out
 from tests.kubernetes.tools import CHART, EXAMPLE, api_server, named, workloads

@@ -9,8 +9,8 @@ import shutil
 
 import pytest
 
-from sidecar.front.auth.tokens import add_key
-from sidecar.net.certs import write_files
+from sidecar.base.net.certs import write_files
+from sidecar.relay.front.auth.tokens import add_key
 from sidecar.testing import Stage, message, wait_for
 from sidecar.tools.demo.slow_writer import STORY
 from tests.kubernetes.kubelet import pods_of, read_secret, secret

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from sidecar.net.certs import write_files
+from sidecar.base.net.certs import write_files
 from sidecar.testing import Process, free_port
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"

@@ -16,13 +16,13 @@ from msgspec.msgpack import Encoder
 from bridge.consensus.quorum import Append, Claim
 from bridge.consensus.session import Renewal
 from bridge.journal import Draft, Fence, Kind, Tip, chain, genesis
+from sidecar.base.records import AppendMetadata, Caller, KeyRow, ListQuery, SessionCard, TaskView
 from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc.client import PATH
 from sidecar.cluster.rpc.messages import TaskCount, TaskQuery
 from sidecar.cluster.transport import framing
 from sidecar.cluster.transport.channel import Broken, Hello, Identity, Rejected, hello_bytes, receive_binary
 from sidecar.cluster.transport.handshake import HandshakeConfig, client_handshake
-from sidecar.records import AppendMetadata, Caller, KeyRow, ListQuery, SessionCard, TaskView
 from tests.malformed.mutate import ODD, RAW, changed, damaged
 
 WITHIN_S = 30.0

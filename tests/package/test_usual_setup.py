@@ -21,7 +21,7 @@ import httpx
 import psutil
 import pytest
 
-from sidecar.net.certs import write_files
+from sidecar.base.net.certs import write_files
 from sidecar.testing import free_port, wait_for
 from sidecar.testing.postgres import query
 from tests import runtimes

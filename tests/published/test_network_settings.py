@@ -17,7 +17,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from sidecar.net.certs import Authority
+from sidecar.base.net.certs import Authority
 from sidecar.testing.processes import free_port
 from tests import runtimes
 from tests.matrix import matrix

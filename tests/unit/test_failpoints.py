@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from sidecar import failpoints
-from sidecar.errors import ConfigError
+from sidecar.base import failpoints
+from sidecar.base.errors import ConfigError
 
 
 def failpoint_env(text: str, consent: str = "1") -> dict[str, str]:

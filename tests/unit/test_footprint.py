@@ -8,12 +8,12 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from sidecar.agent_side import workers
-from sidecar.agent_side.footprint import Footprint, Scope
-from sidecar.agent_side.sockets import unix_servers
-from sidecar.agent_side.tree import ProcessTree
-from sidecar.system import sockets
-from sidecar.util.unix_sockets import listen_at
+from sidecar.base.system import sockets
+from sidecar.base.util.unix_sockets import listen_at
+from sidecar.host.agent_side import workers
+from sidecar.host.agent_side.footprint import Footprint, Scope
+from sidecar.host.agent_side.sockets import unix_servers
+from sidecar.host.agent_side.tree import ProcessTree
 
 
 def test_a_file_is_another_programs_only_while_that_has_it_open_for_writing(tmp_path):

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sidecar.util import host
+from sidecar.base.util import host
 
 F_FULLFSYNC = 51
 
@@ -47,7 +47,7 @@ def test_unsent_bytes_are_limited_where_python_has_no_name_for_the_option(monkey
 def test_uptime_counts_time_asleep_where_python_has_no_name_for_that_clock():
     code = (
         "import time; vars(time).pop('CLOCK_BOOTTIME', None); time.clock_gettime = lambda clock: clock; "
-        "from sidecar.util import host; print(host.uptime_s())"
+        "from sidecar.base.util import host; print(host.uptime_s())"
     )
     printed = subprocess.check_output([sys.executable, "-c", code], env=os.environ | {host.VARIABLE: "0"})
     assert int(printed) == getattr(time, "CLOCK_BOOTTIME", 7)
@@ -56,7 +56,7 @@ def test_uptime_counts_time_asleep_where_python_has_no_name_for_that_clock():
 FORKS_BESIDE_GRPC = """
 import os, grpc
 from concurrent.futures import ThreadPoolExecutor
-from sidecar.util import host
+from sidecar.base.util import host
 
 host.disable_grpc_fork_handlers()
 server = grpc.server(ThreadPoolExecutor(1))

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from sidecar.errors import Overloaded
-from sidecar.resources import memory
-from sidecar.resources.memory import MIB, Reservation
+from sidecar.base.errors import Overloaded
+from sidecar.base.resources import memory
+from sidecar.base.resources.memory import MIB, Reservation
 from sidecar.runtime.concurrency import KeyedLock
 from sidecar.runtime.scheduling.scheduler import RerunQueue
 

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from sidecar.resources import pacing
-from sidecar.resources.pacing import BUSY_STREAMS, DENSE_BYTES, ReadPacer
+from sidecar.base.resources import pacing
+from sidecar.base.resources.pacing import BUSY_STREAMS, DENSE_BYTES, ReadPacer
 
 
 async def read(pacer, stream, size=100):

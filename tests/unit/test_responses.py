@@ -7,7 +7,7 @@ from email.utils import format_datetime
 
 import pytest
 
-from sidecar.responses import COOKIES_MAX, RETRY_AFTER_MAX_S, AgentResponse, CookieJar, TaskHeaders
+from sidecar.base.responses import COOKIES_MAX, RETRY_AFTER_MAX_S, AgentResponse, CookieJar, TaskHeaders
 
 
 def waits(text):

@@ -15,8 +15,8 @@ from bridge.calls.identity.credentials import holds_secret, redacted_address, se
 from bridge.calls.identity.keys import CallRules, describe
 from bridge.calls.stored.storage import asks_for_secret
 from bridge.steps.kinds.transaction import rows_member
-from sidecar import responses
-from sidecar.telemetry import logs
+from sidecar.base import responses
+from sidecar.base.telemetry import logs
 
 WORDS = """
     key apikey api_key api-key api.key access_key accesskey account_key private_key privatekey secret_key auth_key

@@ -9,12 +9,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from sidecar.agent_side import sockets as agent_sockets
-from sidecar.agent_side.sockets import AgentSockets, Traffic, is_outsider
-from sidecar.agent_side.tree import ProcessTree
-from sidecar.system import sockets
-from sidecar.system.processes import Process, descriptors
-from sidecar.util import host
+from sidecar.base.system import sockets
+from sidecar.base.system.processes import Process, descriptors
+from sidecar.base.util import host
+from sidecar.host.agent_side import sockets as agent_sockets
+from sidecar.host.agent_side.sockets import AgentSockets, Traffic, is_outsider
+from sidecar.host.agent_side.tree import ProcessTree
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 

@@ -9,8 +9,8 @@ import pytest
 
 from bridge.admission import Fact
 from bridge.step_kinds import StepKind
-from sidecar.agent_side.footprint import Evidence, Findings, Write
-from sidecar.proxy.admission.system_check import SystemCheck
+from sidecar.host.agent_side.footprint import Evidence, Findings, Write
+from sidecar.recorder.proxy.admission.system_check import SystemCheck
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
 """The A2A 0.3 names of methods, paths, errors and card members, mapped to those of 1.0.
 
-The journal and all rules use 1.0 only; ``sidecar.legacy`` converts the objects at the boundary. These tables must
-be complete, because an unrecognised 0.3 request is passed through to the agent and bypasses the journal.
+The journal and all rules use 1.0 only; ``sidecar.relay.legacy`` converts the objects at the boundary. These tables
+must be complete, because an unrecognised 0.3 request is passed through to the agent and bypasses the journal.
 """
 
 from __future__ import annotations

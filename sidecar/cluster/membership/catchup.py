@@ -13,14 +13,14 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 
+from sidecar.base.errors import PeerUnavailable, StoreError
+from sidecar.base.records import HandoffRow
+from sidecar.base.util.background import backoff
 from sidecar.cluster.membership.members import Members
 from sidecar.cluster.rpc.messages import BEHIND_MAX, TaskPosition
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.records import HandoffRow
 from sidecar.store.sqlite.queries import committed_positions
 from sidecar.store.sqlite.store import SqliteStore
-from sidecar.util.background import backoff
 
 log = logging.getLogger(__name__)
 

@@ -22,17 +22,17 @@ from bridge.consensus.quorum import Append, Appended, Claim, Granted
 from bridge.consensus.voterset import Voters, VoterSets, all_voters
 from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain, tip_of
 from bridge.jsontext import write
+from sidecar.base.config import JournalOptions
+from sidecar.base.errors import MembersUnchanged, StoreError, StoreUnavailable
+from sidecar.base.failpoints import reach
+from sidecar.base.ports import Clock, Voter
+from sidecar.base.records import Json
+from sidecar.base.telemetry.context import LogThrottle
+from sidecar.base.util.background import wait_for_event
 from sidecar.cluster.connections import CLUSTER_ID, ID_SHOWN, PeerConnections, read_member_journal
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.config import JournalOptions
-from sidecar.errors import MembersUnchanged, StoreError, StoreUnavailable
-from sidecar.failpoints import reach
-from sidecar.ports import Clock, Voter
-from sidecar.records import Json
 from sidecar.store.sqlite.database import restore_hint
 from sidecar.store.sqlite.store import SqliteStore
-from sidecar.telemetry.context import LogThrottle
-from sidecar.util.background import wait_for_event
 
 log = logging.getLogger(__name__)
 

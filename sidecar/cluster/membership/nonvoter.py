@@ -10,14 +10,14 @@ from functools import partial
 from typing import Any, Final, Protocol, cast
 
 from bridge.consensus.placement import MEMBERS
+from sidecar.base.errors import PeerUnavailable, StoreError
+from sidecar.base.ports import Voter
+from sidecar.base.records import HandoffRow
+from sidecar.base.util.background import spawn, wait_for_event
 from sidecar.cluster.connections import ID_SHOWN, PeerMemberList
 from sidecar.cluster.leases import LeaseTable
 from sidecar.cluster.membership.members import POLL_S, Members
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.ports import Voter
-from sidecar.records import HandoffRow
-from sidecar.util.background import spawn, wait_for_event
 
 log = logging.getLogger(__name__)
 

@@ -14,12 +14,12 @@ from hashlib import sha256
 
 from bridge.consensus.placement import MemberList, pair_voter_sets
 from bridge.consensus.voterset import Voters, VoterSets
+from sidecar.base.errors import StoreError, StoreUnavailable
+from sidecar.base.ports import Clock, KeyValue, Voter
+from sidecar.base.records import Json
+from sidecar.base.telemetry.context import LogThrottle
 from sidecar.cluster.connections import ID_SHOWN, PeerConnections
 from sidecar.cluster.membership.members import Members, Read
-from sidecar.errors import StoreError, StoreUnavailable
-from sidecar.ports import Clock, KeyValue, Voter
-from sidecar.records import Json
-from sidecar.telemetry.context import LogThrottle
 
 log = logging.getLogger(__name__)
 

@@ -15,16 +15,16 @@ from collections.abc import Awaitable, Callable
 from bridge.consensus.placement import MEMBERS, rebalanced_voters
 from bridge.consensus.voterset import VoterSets
 from bridge.lifecycle.summary import WORKING
+from sidecar.base.errors import PeerUnavailable, StoreError
+from sidecar.base.records import Json
+from sidecar.base.util.background import backoff
 from sidecar.cluster.connections import GuestLinks
 from sidecar.cluster.leases import ClusterSessions
 from sidecar.cluster.membership.members import Members
 from sidecar.cluster.membership.pair import AnyMembers, Pair
 from sidecar.cluster.replication.replicator import Replicator
-from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.records import Json
 from sidecar.store.sqlite.queries import HandoffVoters, handoff_voters_page
 from sidecar.store.sqlite.store import SqliteStore
-from sidecar.util.background import backoff
 
 log = logging.getLogger(__name__)
 

@@ -10,14 +10,14 @@ from typing import NamedTuple
 from bridge.consensus.forced_reconfiguration import Objection, objection
 from bridge.consensus.placement import MEMBERS, VOTERS_PER_HANDOFF
 from bridge.consensus.voterset import Voters, has_majority
+from sidecar.base.errors import DeclaredLost, MembersUnchanged, PeerUnavailable
+from sidecar.base.ports import Voter
+from sidecar.base.records import Json, MemberOrder
 from sidecar.cluster.connections import ID_SHOWN, GuestLinks, PeerConnections
 from sidecar.cluster.leases import ClusterSessions
 from sidecar.cluster.membership.members import CHECK_HINT, Members
 from sidecar.cluster.rpc.server import PeerServer
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.errors import DeclaredLost, MembersUnchanged, PeerUnavailable
-from sidecar.ports import Voter
-from sidecar.records import Json, MemberOrder
 from sidecar.store.sqlite.queries import handoff_voters_page
 from sidecar.store.sqlite.reads import Reads
 

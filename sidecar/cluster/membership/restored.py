@@ -17,17 +17,17 @@ from bridge.consensus.quorum import Append, Refused, VoterView
 from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Entry, Fence
 from bridge.lifecycle.handoff import Handoff
+from sidecar.base.errors import StoreError, StoreUnavailable
+from sidecar.base.records import NO_METADATA, AppendMetadata
+from sidecar.base.telemetry.context import LogThrottle
 from sidecar.cluster.connections import PeerConnections
 from sidecar.cluster.membership.members import Members
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.errors import StoreError, StoreUnavailable
-from sidecar.records import NO_METADATA, AppendMetadata
 from sidecar.runtime.journals.views import last_activity_ms, row_of, task_identity
 from sidecar.store.sqlite.queries import committed_positions
 from sidecar.store.sqlite.snapshot import RESTORED
 from sidecar.store.sqlite.store import SqliteStore
 from sidecar.store.sqlite.voter import LocalVoter
-from sidecar.telemetry.context import LogThrottle
 
 log = logging.getLogger(__name__)
 

@@ -13,15 +13,15 @@ from bridge.consensus.placement import MEMBERS, VOTERS_PER_HANDOFF, choose_voter
 from bridge.consensus.voterset import Voters, all_voters, has_majority
 from bridge.journal import Entry
 from bridge.lifecycle.states import FINAL
+from sidecar.base.errors import PeerUnavailable, StoreUnavailable
+from sidecar.base.records import Caller, HandoffRow, KeyRow, ListQuery, TaskView, ViewPage
+from sidecar.base.util.background import spawn
+from sidecar.base.util.caches import BoundedDict
 from sidecar.cluster.membership.pair import AnyMembers
 from sidecar.cluster.rpc.messages import ROWS_MAX, TaskCount
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.errors import PeerUnavailable, StoreUnavailable
-from sidecar.records import Caller, HandoffRow, KeyRow, ListQuery, TaskView, ViewPage
 from sidecar.store.sqlite.queries import count_tasks
 from sidecar.store.sqlite.reads import Reads
-from sidecar.util.background import spawn
-from sidecar.util.caches import BoundedDict
 
 # -----------------------------------------------------------------------------------------------------------------
 # Sticky choice of the voter to read from, for handoffs that the local store does not hold.

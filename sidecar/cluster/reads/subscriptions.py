@@ -11,11 +11,11 @@ from itertools import islice
 from typing import Any, cast
 
 from bridge.journal import Entry
+from sidecar.base.errors import PeerUnavailable
+from sidecar.base.util.background import spawn
 from sidecar.cluster.reads.routing import ReplicaSelector
 from sidecar.cluster.rpc.messages import BEHIND_MAX, TaskPosition
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.errors import PeerUnavailable
-from sidecar.util.background import spawn
 
 log = logging.getLogger(__name__)
 

@@ -11,8 +11,8 @@ from typing import Protocol
 
 from bridge.consensus.voterset import Voters
 from bridge.journal import Entry, Fence
-from sidecar.errors import PeerUnavailable
-from sidecar.ports import RemoteVoter
+from sidecar.base.errors import PeerUnavailable
+from sidecar.base.ports import RemoteVoter
 
 CANDIDACY_S = 1.5
 """Shorter than ``front.keep_alive_s``, so that a failure reaches the client while an HTTP status can be set."""

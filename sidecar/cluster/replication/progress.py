@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from bridge.consensus.quorum import Append, Appended, Granted, Refusal, Refused
 from bridge.journal import Fence, genesis
-from sidecar.records import NO_METADATA, AppendMetadata, KeyRow, TaskView
+from sidecar.base.records import NO_METADATA, AppendMetadata, KeyRow, TaskView
 
 # -----------------------------------------------------------------------------------------------------------------
 # Each voter's replication progress under one fence, and its latest proof of the ownership.

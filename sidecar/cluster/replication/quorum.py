@@ -19,11 +19,11 @@ from bridge.consensus.placement import MEMBERS
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refusal, Refused
 from bridge.consensus.voterset import Voters, all_voters, without_lost
 from bridge.journal import Entry, Fence, genesis
+from sidecar.base.errors import PeerUnavailable, StoreUnavailable
+from sidecar.base.records import KeyRow, TaskView
+from sidecar.base.util.background import completed_future
 from sidecar.cluster.replication.context import ReplicationContext
 from sidecar.cluster.replication.replicator import Replicator
-from sidecar.errors import PeerUnavailable, StoreUnavailable
-from sidecar.records import KeyRow, TaskView
-from sidecar.util.background import completed_future
 
 BACKOFF_S = (0.02, 0.27)
 """Range of the random backoff after a lost election, so that two candidates do not collide for ever."""

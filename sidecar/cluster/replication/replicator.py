@@ -43,14 +43,14 @@ from bridge.consensus.quorum import Append, Appended, Granted, Refusal, Refused
 from bridge.consensus.voterset import Voters, has_majority
 from bridge.errors import BridgeError, InvariantViolation
 from bridge.journal import NO_FENCE, Entry, Fence, Kind, genesis, tip_of
+from sidecar.base.errors import PeerFull, PeerUnavailable, StoreError, StoreFull
+from sidecar.base.records import AppendMetadata, KeyRow, TaskView
+from sidecar.base.resources import memory
+from sidecar.base.resources.limits import SLOWEST_BYTES_PER_S
+from sidecar.base.util.background import spawn
 from sidecar.cluster.replication.context import ReplicationContext
 from sidecar.cluster.replication.pending import Answer, PendingAppends, commit_reply, missing_entries
 from sidecar.cluster.replication.progress import InflightWindow, PendingMetadata, VoterProgress, size_of
-from sidecar.errors import PeerFull, PeerUnavailable, StoreError, StoreFull
-from sidecar.records import AppendMetadata, KeyRow, TaskView
-from sidecar.resources import memory
-from sidecar.resources.limits import SLOWEST_BYTES_PER_S
-from sidecar.util.background import spawn
 
 log = logging.getLogger(__name__)
 

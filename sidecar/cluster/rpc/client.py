@@ -16,6 +16,11 @@ from typing import Any, NamedTuple, TypeVar
 
 import aiohttp
 
+from sidecar.base.errors import ErasurePending, PeerFull, PeerUnavailable, StoreFull
+from sidecar.base.net.dns import FallbackResolver
+from sidecar.base.ports import Observer
+from sidecar.base.resources.limits import QUEUE_CHARGE_MAX, SLOWEST_BYTES_PER_S
+from sidecar.base.util.background import wait_for_event
 from sidecar.cluster.rpc.methods import RpcMethod
 from sidecar.cluster.transport import framing
 from sidecar.cluster.transport.channel import (
@@ -40,11 +45,6 @@ from sidecar.cluster.transport.framing import (
 )
 from sidecar.cluster.transport.handshake import WITHIN_S, HandshakeConfig, Peer, client_handshake, host_of
 from sidecar.cluster.transport.tls import PeerTls
-from sidecar.errors import ErasurePending, PeerFull, PeerUnavailable, StoreFull
-from sidecar.net.dns import FallbackResolver
-from sidecar.ports import Observer
-from sidecar.resources.limits import QUEUE_CHARGE_MAX, SLOWEST_BYTES_PER_S
-from sidecar.util.background import wait_for_event
 
 log = logging.getLogger(__name__)
 

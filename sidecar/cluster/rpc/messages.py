@@ -10,6 +10,17 @@ from msgspec import Meta
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refusal, Refused, VoterView
 from bridge.consensus.session import Renewal
 from bridge.journal import NO_FENCE, Entry, Fence, Kind, Tip
+from sidecar.base.records import (
+    AppendMetadata,
+    Caller,
+    HandoffRow,
+    KeyRow,
+    ListQuery,
+    SessionCard,
+    SessionRow,
+    TaskView,
+    ViewPage,
+)
 from sidecar.cluster.transport.framing import (
     Codec,
     Digest,
@@ -22,17 +33,6 @@ from sidecar.cluster.transport.framing import (
     one_of,
     optional,
     struct,
-)
-from sidecar.records import (
-    AppendMetadata,
-    Caller,
-    HandoffRow,
-    KeyRow,
-    ListQuery,
-    SessionCard,
-    SessionRow,
-    TaskView,
-    ViewPage,
 )
 
 # -----------------------------------------------------------------------------------------------------------------

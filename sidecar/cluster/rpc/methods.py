@@ -17,6 +17,7 @@ from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.consensus.session import Renewal
 from bridge.journal import Entry, Tip
 from bridge.lifecycle.queue import QueuePage, QueueQuery, QueueSize
+from sidecar.base.records import AppendMetadata, HandoffRow, KeyRow, SessionCard, TaskView, ViewPage
 from sidecar.cluster.rpc import messages
 from sidecar.cluster.rpc.messages import (
     NOTHING,
@@ -28,7 +29,6 @@ from sidecar.cluster.rpc.messages import (
     TaskStart,
 )
 from sidecar.cluster.transport.framing import NAME, Codec, SafeText, Text, UInt63, array_of, list_of, optional
-from sidecar.records import AppendMetadata, HandoffRow, KeyRow, SessionCard, TaskView, ViewPage
 
 CARD_BYTES_MAX = 4 << 20
 """Four times the limit on a card read from an agent, because numbers may grow when they are re-encoded."""

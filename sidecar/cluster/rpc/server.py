@@ -17,6 +17,14 @@ from bridge.consensus.catchup import Bounds, chunk
 from bridge.consensus.quorum import Appended, Refused
 from bridge.errors import BridgeError
 from bridge.journal import Entry
+from sidecar.base.errors import SidecarError
+from sidecar.base.net.acceptor import Acceptor
+from sidecar.base.net.callers import can_read_store, find_caller
+from sidecar.base.net.server import connections_max
+from sidecar.base.ports import Observer
+from sidecar.base.resources.limits import QUEUE_CHARGE_MAX
+from sidecar.base.util.background import cancel_all, spawn
+from sidecar.base.util.caches import BoundedDict
 from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc.client import PATH, reason, remedy
 from sidecar.cluster.rpc.methods import RpcMethod
@@ -33,15 +41,7 @@ from sidecar.cluster.transport.channel import (
 )
 from sidecar.cluster.transport.framing import PIECES_AHEAD, Credit, Malformed, Message, Request, Stop
 from sidecar.cluster.transport.handshake import WITHIN_S, HandshakeConfig, Peer, host_of, server_handshake
-from sidecar.errors import SidecarError
-from sidecar.net.acceptor import Acceptor
-from sidecar.net.callers import can_read_store, find_caller
-from sidecar.net.server import connections_max
-from sidecar.ports import Observer
-from sidecar.resources.limits import QUEUE_CHARGE_MAX
 from sidecar.runtime.concurrency import BackgroundTasks
-from sidecar.util.background import cancel_all, spawn
-from sidecar.util.caches import BoundedDict
 
 log = logging.getLogger(__name__)
 

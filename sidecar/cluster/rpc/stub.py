@@ -13,10 +13,7 @@ from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.consensus.session import Renewal
 from bridge.journal import Entry, Tip
 from bridge.lifecycle.queue import QueuePage, QueueQuery, QueueSize
-from sidecar.cluster.rpc import methods
-from sidecar.cluster.rpc.client import RpcClient
-from sidecar.cluster.rpc.messages import ReportedSession, TaskCount, TaskPosition, TaskQuery, TaskStart
-from sidecar.records import (
+from sidecar.base.records import (
     NO_METADATA,
     AppendMetadata,
     Caller,
@@ -27,6 +24,9 @@ from sidecar.records import (
     TaskView,
     ViewPage,
 )
+from sidecar.cluster.rpc import methods
+from sidecar.cluster.rpc.client import RpcClient
+from sidecar.cluster.rpc.messages import ReportedSession, TaskCount, TaskPosition, TaskQuery, TaskStart
 
 
 class PeerLink(RpcClient):

@@ -23,6 +23,9 @@ from aiohttp import web
 from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder, Encoder
 
+from sidecar.base.ports import Observer
+from sidecar.base.util.background import cancel_all
+from sidecar.base.util.host import set_tcp_options
 from sidecar.cluster.transport.framing import (
     FRAME_BYTES_MAX,
     Malformed,
@@ -34,9 +37,6 @@ from sidecar.cluster.transport.framing import (
     UInt63,
     decode_or_raise,
 )
-from sidecar.ports import Observer
-from sidecar.util.background import cancel_all
-from sidecar.util.host import set_tcp_options
 
 # -----------------------------------------------------------------------------------------------------------------
 # Authentication of peer connections: the handshake's proofs, and a MAC on every later frame.

@@ -16,7 +16,7 @@ from msgspec import Meta, MsgspecError, Raw, Struct, convert, defstruct
 from msgspec.msgpack import Decoder, Encoder
 from msgspec.structs import astuple
 
-from sidecar.resources.limits import ANSWER_BYTES_CEILING
+from sidecar.base.resources.limits import ANSWER_BYTES_CEILING
 
 # -----------------------------------------------------------------------------------------------------------------
 # MessagePack codecs with typed, bounded fields: the basis of all peer wire formats.

@@ -19,6 +19,8 @@ from msgspec import Struct
 from msgspec.msgpack import Decoder, Encoder
 
 from bridge.consensus.forced_reconfiguration import refuses
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import KeyValue
 from sidecar.cluster.transport.channel import (
     NONCE_BYTES,
     VERSIONS,
@@ -37,8 +39,6 @@ from sidecar.cluster.transport.channel import (
 )
 from sidecar.cluster.transport.framing import Digest, Malformed, decode_or_raise
 from sidecar.cluster.transport.tls import PLAINTEXT, PeerTls
-from sidecar.errors import StoreError
-from sidecar.ports import KeyValue
 
 log = logging.getLogger(__name__)
 

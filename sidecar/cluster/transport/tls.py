@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from typing import Self
 from urllib.parse import urlsplit
 
-from sidecar.config import Config
-from sidecar.net.acceptor import Encryption
-from sidecar.net.tls import TlsFiles, client_context, server_context
+from sidecar.base.config import Config
+from sidecar.base.net.acceptor import Encryption
+from sidecar.base.net.tls import TlsFiles, client_context, server_context
 
 log = logging.getLogger(__name__)
 

@@ -2,5 +2,5 @@
 
 ``stand_in`` is the process that the agent knows. ``runner`` runs the command beside it, and outlives a dead agent.
 They use only the standard library, so that they start quickly.
-``sidecar/proxy/commands/frames.py`` describes the frames.
+``sidecar/recorder/proxy/commands/frames.py`` describes the frames.
 """

@@ -23,7 +23,7 @@ import java.util.regex.Pattern;
  * A Java agent that leads the JVM's default proxy selector to the recording proxy.
  *
  * <p>It changes no class and no system property. Before each call it tells the sidecar which proxy and CAs the JVM
- * would have used alone, and the sidecar answers whether it takes the call. See sidecar/proxy/startup/jvm.py.
+ * would have used alone, and the sidecar answers whether it takes the call. See sidecar/recorder/proxy/startup/jvm.py.
  */
 public final class Recording extends ProxySelector {
     private static final Pattern ROUTE = Pattern.compile("/~(https?)/([^/]+)");

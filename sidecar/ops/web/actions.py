@@ -13,13 +13,13 @@ from bridge.errors import BridgeError
 from bridge.forks.copies import FORK
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import PRINCIPAL
-from sidecar.errors import BadInput, ConfigError, OrderRefused, SidecarError
+from sidecar.base.errors import BadInput, ConfigError, OrderRefused, SidecarError
+from sidecar.base.ports import StoreInspector
+from sidecar.base.records import Json, TaskOrder
+from sidecar.base.util.command_line import REASON_MAX, visible
 from sidecar.ops.answers import answer_of
 from sidecar.ops.web.deps import ConsoleDeps
 from sidecar.ops.web.index import Row
-from sidecar.ports import StoreInspector
-from sidecar.records import Json, TaskOrder
-from sidecar.util.command_line import REASON_MAX, visible
 
 TASKS_MAX = 1000
 _AT_ONCE = 4

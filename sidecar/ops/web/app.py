@@ -32,8 +32,9 @@ from bridge.forks.copies import FORK
 from bridge.journal import to_line
 from bridge.jsontext import write
 from bridge.lifecycle.states import State
-from sidecar.config.store_url import redacted
-from sidecar.errors import BadInput, SidecarError
+from sidecar.base.config.store_url import redacted
+from sidecar.base.errors import BadInput, SidecarError
+from sidecar.base.util.background import wait_for_event
 from sidecar.ops import evidence
 from sidecar.ops.calls import CallView, NoSuchCall
 from sidecar.ops.helptext import LOCAL_TOOLS
@@ -48,7 +49,6 @@ from sidecar.ops.web.index import A2A_STATES, EXAMINED_MAX, QUIET_S, VIEWS, Filt
 from sidecar.ops.web.login import Logins
 from sidecar.ops.web.task import Question, TaskRecord, TaskRecords
 from sidecar.store.backends import backend_for
-from sidecar.util.background import wait_for_event
 
 log = logging.getLogger(__name__)
 

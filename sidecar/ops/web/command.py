@@ -17,22 +17,22 @@ from starlette.responses import RedirectResponse
 from starlette.routing import Route
 
 from bridge.a2a.auth.requirements import Requirement, authenticates, requirements_of, unmet_for_operators
-from sidecar.config import Config, cluster_secret, peer_secrets
-from sidecar.config.local_token import LocalToken
-from sidecar.config.options import authority, is_loopback
-from sidecar.config.store_url import redacted
-from sidecar.errors import ConfigError, OrderRefused, StoreError, StoreUnavailable
-from sidecar.net.hosts import only_known_hosts
-from sidecar.net.server import bind, server
+from sidecar.base.config import Config, cluster_secret, peer_secrets
+from sidecar.base.config.local_token import LocalToken
+from sidecar.base.config.options import authority, is_loopback
+from sidecar.base.config.store_url import redacted
+from sidecar.base.errors import ConfigError, OrderRefused, StoreError, StoreUnavailable
+from sidecar.base.net.hosts import only_known_hosts
+from sidecar.base.net.server import bind, server
+from sidecar.base.records import TaskOrder
+from sidecar.base.util.background import spawn
 from sidecar.ops.client import control_request, send_order
 from sidecar.ops.operators import Operators
 from sidecar.ops.orders import TASKS
 from sidecar.ops.web.deps import PREFIX, ConsoleDeps
 from sidecar.ops.web.mount import LazyConsole
-from sidecar.records import TaskOrder
 from sidecar.runtime.requirements import READ_EVERY_S, REQUIRES, checks_of
 from sidecar.store.backends import backend_for
-from sidecar.util.background import spawn
 
 
 def run(config: Config, port: int, order_work: Callable[[TaskOrder], Mapping[str, Any]]) -> int:

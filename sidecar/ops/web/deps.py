@@ -6,10 +6,10 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from bridge.journal import Entry
-from sidecar.config import Config
+from sidecar.base.config import Config
+from sidecar.base.records import TaskOrder
 from sidecar.ops.operators import Operators
 from sidecar.ops.orders import CONSOLE, CarryOut
-from sidecar.records import TaskOrder
 
 PREFIX = CONSOLE
 PEER_REQUEST = "console.tasks"

@@ -9,8 +9,8 @@ from urllib.parse import urldefrag
 
 from bridge.consensus.placement import MEMBERS
 from bridge.lifecycle.summary import WORKING
+from sidecar.base.ports import StoreInspector
 from sidecar.ops.web.deps import ConsoleDeps
-from sidecar.ports import StoreInspector
 
 HOSTS_MAX = 500
 _ENDED = {"released": "stopped", "newer_boot": "replaced"}

@@ -24,14 +24,14 @@ from bridge.lifecycle.deadletter import dead_letter_info, settled_by
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.summary import WORKING
 from bridge.lifecycle.work import GROUP, PRINCIPAL
+from sidecar.base.ports import StoreOverview
+from sidecar.base.records import ScannedTask, TaskScan
+from sidecar.base.util.caches import BoundedDict
 from sidecar.ops.calls import call_log
 from sidecar.ops.history import UNREADABLE, History
 from sidecar.ops.timeline import short_state
 from sidecar.ops.web.deps import PEER_REQUEST, ConsoleDeps
 from sidecar.ops.web.hosts import Hosts
-from sidecar.ports import StoreOverview
-from sidecar.records import ScannedTask, TaskScan
-from sidecar.util.caches import BoundedDict
 
 EXAMINED_MAX = 10_000
 SUMMARY_TASKS = 1000

@@ -15,10 +15,10 @@ from urllib.parse import urlsplit
 from starlette.requests import Request
 from starlette.responses import Response
 
+from sidecar.base.util.caches import BoundedDict
 from sidecar.ops.operators import Operators
 from sidecar.ops.orders import Answer
 from sidecar.ops.web.deps import PREFIX
-from sidecar.util.caches import BoundedDict
 
 SESSION_S = 12 * 3600
 SESSIONS_MAX = 1000

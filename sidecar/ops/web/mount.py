@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
-from sidecar.errors import SidecarError
-from sidecar.net.callers import identify
+from sidecar.base.errors import SidecarError
+from sidecar.base.net.callers import identify
 from sidecar.ops.operators import response
 from sidecar.ops.orders import problem
 from sidecar.ops.web.deps import PEER_REQUEST, PREFIX, ClusterAccess, ConsoleDeps

@@ -11,11 +11,11 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 
 import sidecar
 from bridge.advice import advice
+from sidecar.base.util.command_line import counted
 from sidecar.ops import timeline
 from sidecar.ops.web.actions import ACTIONS
 from sidecar.ops.web.deps import PREFIX
 from sidecar.ops.web.index import EXAMINED_MAX, SUMMARY_TASKS, VIEWS
-from sidecar.util.command_line import counted
 
 _UNITS = (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1000))
 

@@ -29,7 +29,9 @@ from bridge.lifecycle.states import State
 from bridge.protection import LATE_TASK_KEY, LATE_USE_KEY, Protection
 from bridge.steps.attribution import REFUSED_KEY
 from bridge.workspace.steps import summary
-from sidecar.errors import StoreError
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import StoreInspector
+from sidecar.base.records import Json
 from sidecar.ops import evidence, timeline
 from sidecar.ops.calls import CallView, call_log, whole_request
 from sidecar.ops.history import UNREADABLE, History, text_of
@@ -45,8 +47,6 @@ from sidecar.ops.inspect import (
 from sidecar.ops.verify import Verdict, fold_valid_prefix, verify
 from sidecar.ops.web.deps import ClusterAccess
 from sidecar.ops.web.index import Row
-from sidecar.ports import StoreInspector
-from sidecar.records import Json
 
 T = TypeVar("T")
 

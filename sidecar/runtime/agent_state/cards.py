@@ -11,8 +11,8 @@ import logging
 from bridge.a2a.cards.source import default_group
 from bridge.jsontext import parse, write
 from bridge.lifecycle.groups import OF_COMMAND, differs_only_in_command, group_of_command, is_same_card
-from sidecar.errors import StoreError
-from sidecar.ports import AgentLink, KeyValue
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import AgentLink, KeyValue
 from sidecar.runtime.concurrency import read_with_retry
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.sessions import OwnLease, PeerDirectory

@@ -8,8 +8,8 @@ own at the agent, under an id that clients never see.
 from __future__ import annotations
 
 from bridge.lifecycle.envelope import MessageKey, key_hash, task_id
-from sidecar.ports import TaskCatalog
-from sidecar.records import Caller, KeyRow
+from sidecar.base.ports import TaskCatalog
+from sidecar.base.records import Caller, KeyRow
 from sidecar.runtime.agent_state.task_ids import generation_at
 
 

@@ -17,10 +17,10 @@ from typing import NamedTuple
 
 from bridge.a2a.auth.access import AgentTask, Answer, TaskAccess, answer_of_failure, tasks_in
 from bridge.a2a.protocol.faults import refusal_object
-from sidecar.errors import AgentError, RpcError, SecretUnreadable, StoreError
-from sidecar.ports import AgentLink, EndKind, RunEnd, Sealer
-from sidecar.records import Json, SessionRow
-from sidecar.responses import AgentResponse
+from sidecar.base.errors import AgentError, RpcError, SecretUnreadable, StoreError
+from sidecar.base.ports import AgentLink, EndKind, RunEnd, Sealer
+from sidecar.base.records import Json, SessionRow
+from sidecar.base.responses import AgentResponse
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.sessions import OwnLease, PeerDirectory

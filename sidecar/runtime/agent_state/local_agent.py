@@ -13,16 +13,16 @@ from zlib import crc32
 
 from bridge.protection import LATE_USE_KEY
 from bridge.steps.history import OldSession
-from sidecar.config.options import is_loopback
-from sidecar.ports import AgentLink
-from sidecar.records import Json
+from sidecar.base.config.options import is_loopback
+from sidecar.base.ports import AgentLink
+from sidecar.base.records import Json
+from sidecar.base.util.caches import BoundedDict
+from sidecar.base.util.host import network_id
 from sidecar.runtime.agent_state.openings import Openings
 from sidecar.runtime.agent_state.shared_history import ProcessHistory
 from sidecar.runtime.agent_state.unrecorded import UnrecordedWatch
 from sidecar.runtime.agent_state.workers import Pool, WorkerWatch
 from sidecar.runtime.environment import Environment
-from sidecar.util.caches import BoundedDict
-from sidecar.util.host import network_id
 
 REFUSED_RUNS_MAX = 10_000
 REMEMBERED_MAX = 100_000

@@ -21,9 +21,9 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import setting
 from bridge.lifecycle.states import State
 from bridge.principals import is_authenticated
-from sidecar.errors import StoreError
-from sidecar.ports import EntryReader, Inbox, TaskCatalog
-from sidecar.records import REPLY_KEYS_MAX, Caller, Json, KeyRow, ListQuery, TaskView
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import EntryReader, Inbox, TaskCatalog
+from sidecar.base.records import REPLY_KEYS_MAX, Caller, Json, KeyRow, ListQuery, TaskView
 from sidecar.runtime.agent_state.contexts import private_id, reply_key, usable_context
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.task_ids import journal_of

@@ -11,11 +11,11 @@ from bridge.entries import parse_entry
 from bridge.journal import Kind
 from bridge.steps.history import OldSession
 from bridge.steps.sessions import Sessions, TaskUses, Use
-from sidecar.ports import EntryReader, KeyValue
-from sidecar.records import Json
+from sidecar.base.ports import EntryReader, KeyValue
+from sidecar.base.records import Json
+from sidecar.base.util.caches import BoundedDict
 from sidecar.runtime.journals.bindings import Binding, binding_of
 from sidecar.runtime.journals.journal import entries_of
-from sidecar.util.caches import BoundedDict
 
 CACHED_TASKS = 2_000
 CLOSED_PREFIX, SLOT_DIGITS, SLOT_SIZE = "mcp_closed/", 3, 64

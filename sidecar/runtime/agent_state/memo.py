@@ -7,11 +7,11 @@ from itertools import islice
 from typing import NamedTuple
 
 from bridge.a2a.turns.shared_history import Served
-from sidecar.agent_side.workers import ServingProcess
+from sidecar.base.util.background import spawn
+from sidecar.host.agent_side.workers import ServingProcess
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.runs import Run, Runs
 from sidecar.runtime.agent_state.workers import Pool
-from sidecar.util.background import spawn
 
 REPLAYS_MAX, TOKENS_MAX = 1000, 100
 """A memo is sent whenever the agent becomes idle, so it must stay small."""

@@ -8,8 +8,8 @@ from contextlib import suppress
 
 from bridge.a2a.protocol.dialect import ends_stream, task_id_of
 from bridge.lifecycle.handoff import Handoff
-from sidecar.ports import AgentRun, RunEnd
-from sidecar.records import Json
+from sidecar.base.ports import AgentRun, RunEnd
+from sidecar.base.records import Json
 
 
 class Opening:

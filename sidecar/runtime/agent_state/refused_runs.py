@@ -9,8 +9,8 @@ import asyncio
 import logging
 
 from bridge.lifecycle.handoff import Handoff
-from sidecar.errors import StoreError
-from sidecar.ports import KeyValue
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import KeyValue
 from sidecar.runtime.agent_state.local_agent import REFUSED_RUNS_MAX, LocalAgent
 from sidecar.runtime.agent_state.runs import token_of_run
 

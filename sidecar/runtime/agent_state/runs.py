@@ -34,12 +34,12 @@ from bridge.steps.history import History
 from bridge.steps.kinds.secret import User
 from bridge.steps.kinds.value import DrawnValues
 from bridge.workspace.tree import Exclusions
-from sidecar.records import Json
+from sidecar.base.records import Json
+from sidecar.base.util.background import wait_for_event
+from sidecar.base.util.caches import BoundedDict
+from sidecar.base.util.secret_search import SecretSearch
 from sidecar.runtime.agent_state.mcp_sessions import Conversation
 from sidecar.runtime.journals.journal import OwnedJournal
-from sidecar.util.background import wait_for_event
-from sidecar.util.caches import BoundedDict
-from sidecar.util.secret_search import SecretSearch
 
 CALL_WAIT_S = 600.0
 """The longest wait for the answer to a call that its agent no longer reads."""

@@ -10,9 +10,9 @@ import logging
 from collections.abc import Callable
 
 from bridge.a2a.turns.shared_history import PREFIX, Sample, Served, name_of, to_search
-from sidecar.errors import StoreError
-from sidecar.ports import KeyValue
-from sidecar.records import Json
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import KeyValue
+from sidecar.base.records import Json
 
 log = logging.getLogger(__name__)
 

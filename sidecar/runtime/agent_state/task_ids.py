@@ -14,9 +14,9 @@ from bridge.a2a.auth.access import Answer
 from bridge.lifecycle.chosen_ids import JOURNAL_ID_LONGEST, as_uuid, chosen_id, journal_id, public_id
 from bridge.lifecycle.envelope import MessageKey, key_hash
 from bridge.lifecycle.states import State
-from sidecar.errors import StoreUnavailable
-from sidecar.ports import TaskCatalog
-from sidecar.records import Json, KeyRow
+from sidecar.base.errors import StoreUnavailable
+from sidecar.base.ports import TaskCatalog
+from sidecar.base.records import Json, KeyRow
 
 COMMIT_POLL_S, COMMIT_POLLS_MAX = 0.05, 100
 _TIE_BITS = 10

@@ -18,8 +18,8 @@ from typing import NamedTuple, Protocol
 
 from bridge.calls.identity.attribution import AFTER_HEADER, client_trace, tagged
 from bridge.jsontext import parse_stored, write
-from sidecar.errors import StoreError
-from sidecar.ports import EntryReader, KeyValue
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import EntryReader, KeyValue
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.runs import Run, Runs
 from sidecar.runtime.environment import Environment

@@ -21,10 +21,10 @@ from bridge.lifecycle.states import State
 from bridge.protection import UNOBSERVED_REMEDY, remedy
 from bridge.step_kinds import COMMANDS, StepKind, kind_of_target
 from bridge.steps.kinds import transaction
-from sidecar.agent_side.client import KeeperLost
+from sidecar.base.util.command_line import visible
+from sidecar.host.agent_side.client import KeeperLost
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import OwnedJournal
-from sidecar.util.command_line import visible
 
 log = logging.getLogger(__name__)
 

@@ -15,12 +15,12 @@ from enum import Enum, auto
 from functools import partial
 from typing import Protocol
 
-from sidecar.agent_side import workers
-from sidecar.agent_side.workers import ServingProcess
+from sidecar.base.util.background import spawn
+from sidecar.base.util.caches import BoundedDict
+from sidecar.host.agent_side import workers
+from sidecar.host.agent_side.workers import ServingProcess
 from sidecar.runtime.agent_state.runs import Run
 from sidecar.runtime.environment import Environment
-from sidecar.util.background import spawn
-from sidecar.util.caches import BoundedDict
 
 log = logging.getLogger(__name__)
 

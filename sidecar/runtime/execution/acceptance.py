@@ -19,8 +19,8 @@ from bridge.calls.identity.attribution import untagged
 from bridge.lifecycle import answered
 from bridge.lifecycle.states import GIVEN_UP, State
 from bridge.principals import is_authenticated
-from sidecar.ports import AgentRun, RunEnd
-from sidecar.records import Caller, Json, KeyRow
+from sidecar.base.ports import AgentRun, RunEnd
+from sidecar.base.records import Caller, Json, KeyRow
 from sidecar.runtime.agent_state.contexts import reservation
 from sidecar.runtime.agent_state.inquiries import Question, Reply, in_tenant, query_local_agent
 from sidecar.runtime.agent_state.local_agent import LocalAgent

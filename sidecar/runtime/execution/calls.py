@@ -35,11 +35,11 @@ from bridge.lifecycle.queue import DEQUEUED
 from bridge.lifecycle.states import State
 from bridge.principals import is_authenticated
 from bridge.run.state import Request, RequestKind
-from sidecar.config.secret_files import read_authorization
-from sidecar.errors import AgentBusy, AgentError, AgentRefuses, AgentTimeout, SecretUnreadable
-from sidecar.ports import AgentRun, EndedRun, EndKind, Probe, RunEnd
-from sidecar.records import Json
-from sidecar.responses import CALLER, QUERY
+from sidecar.base.config.secret_files import read_authorization
+from sidecar.base.errors import AgentBusy, AgentError, AgentRefuses, AgentTimeout, SecretUnreadable
+from sidecar.base.ports import AgentRun, EndedRun, EndKind, Probe, RunEnd
+from sidecar.base.records import Json
+from sidecar.base.responses import CALLER, QUERY
 from sidecar.runtime.agent_state.inquiries import Question, in_tenant, query_local_agent
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.openings import Opening

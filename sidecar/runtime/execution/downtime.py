@@ -10,7 +10,7 @@ import logging
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, FAILED
 from bridge.journal import Kind
-from sidecar.ports import EntryReader
+from sidecar.base.ports import EntryReader
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.runs import token_of_run
 from sidecar.runtime.environment import Environment

@@ -20,10 +20,11 @@ from bridge.run import inputs as on
 from bridge.run import machine, rules
 from bridge.run.slot import KeptFor, TaskSlot
 from bridge.run.state import AT_REST, Facts, Run, RunPhase
-from sidecar.errors import FilesInDoubt, StoreError
-from sidecar.ports import EntryReader
-from sidecar.resources import memory
-from sidecar.resources.pacing import take_turn
+from sidecar.base.errors import FilesInDoubt, StoreError
+from sidecar.base.ports import EntryReader
+from sidecar.base.resources import memory
+from sidecar.base.resources.pacing import take_turn
+from sidecar.base.util.background import fair_timeout, spawn
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.endings import RunFinisher
@@ -31,7 +32,6 @@ from sidecar.runtime.execution.operations import AgentOperations
 from sidecar.runtime.execution.output import OutputUnavailable
 from sidecar.runtime.journals.journal import OwnedJournal
 from sidecar.runtime.scheduling.scheduler import RunScheduler
-from sidecar.util.background import fair_timeout, spawn
 
 log = logging.getLogger(__name__)
 

@@ -24,9 +24,10 @@ from bridge.run import actions as do
 from bridge.run import inputs as on
 from bridge.run.rules import successor_reattached
 from bridge.run.state import Request
-from sidecar.errors import StoreError
-from sidecar.ports import EntryReader
-from sidecar.records import Caller, Json
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import EntryReader
+from sidecar.base.records import Caller, Json
+from sidecar.base.util.background import backoff
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.operations import AgentOperations
@@ -36,7 +37,6 @@ from sidecar.runtime.journals.journal import READ_BYTES, READ_ENTRIES, OwnedJour
 from sidecar.runtime.journals.views import ViewBuilder
 from sidecar.runtime.scheduling.backlog import Backlog
 from sidecar.runtime.sessions import OwnLease
-from sidecar.util.background import backoff
 
 log = logging.getLogger(__name__)
 

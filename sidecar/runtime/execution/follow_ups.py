@@ -20,14 +20,14 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import GIVEN_UP, State
 from bridge.run import inputs as on
 from bridge.run.state import Request, RequestKind
-from sidecar.ports import AgentRun, EndKind
-from sidecar.records import Json
+from sidecar.base.ports import AgentRun, EndKind
+from sidecar.base.records import Json
+from sidecar.base.util.background import fair_timeout
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.execution.calls import TaskAgentClient
 from sidecar.runtime.execution.output import OutputUnavailable, TaskOutput
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.journals.journal import OwnedJournal
-from sidecar.util.background import fair_timeout
 
 LATE_EVENTS_S = 5.0
 """How long a stream is still read after its task has ended."""

@@ -10,7 +10,7 @@ import asyncio
 import logging
 
 from bridge.a2a.turns.repeats import unreplayable_uses
-from sidecar.errors import AgentUnavailable
+from sidecar.base.errors import AgentUnavailable
 from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
 from sidecar.runtime.agent_state.runs import Run, Runs
 from sidecar.runtime.environment import Environment

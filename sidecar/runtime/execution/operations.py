@@ -36,11 +36,12 @@ from bridge.run import inputs as on
 from bridge.run.rules import CANCEL_GRACE_MS, LAG_MS
 from bridge.run.state import Close, Request, RequestKind, StreamEnd
 from bridge.run.transitions import ANSWER_UNCONFIRMED, QUESTION_PASSED, STORE_OUTAGE
-from sidecar.errors import AgentError, AgentLacksOperation, AgentTimeout, AgentUnavailable, ConfigError
-from sidecar.failpoints import reach
-from sidecar.ports import AgentRun, Probe
-from sidecar.records import Json
-from sidecar.resources import memory
+from sidecar.base.errors import AgentError, AgentLacksOperation, AgentTimeout, AgentUnavailable, ConfigError
+from sidecar.base.failpoints import reach
+from sidecar.base.ports import AgentRun, Probe
+from sidecar.base.records import Json
+from sidecar.base.resources import memory
+from sidecar.base.util.background import fair_timeout
 from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup
 from sidecar.runtime.agent_state.runs import Run, Turn, token_of_run
@@ -58,7 +59,6 @@ from sidecar.runtime.journals.journal import OwnedJournal
 from sidecar.runtime.journals.views import ViewBuilder
 from sidecar.runtime.sessions import PeerDirectory
 from sidecar.runtime.workspace.turns import TaskWorkspace
-from sidecar.util.background import fair_timeout
 
 log = logging.getLogger(__name__)
 

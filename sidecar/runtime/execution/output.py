@@ -19,10 +19,10 @@ from bridge.a2a.task.journal_fold import advance
 from bridge.entries import parse_entry
 from bridge.journal import Entry, Kind
 from bridge.lifecycle.states import GIVEN_UP
-from sidecar.errors import StoreError
-from sidecar.ports import EntryReader, ReplicaCache
-from sidecar.records import Json
-from sidecar.resources import memory
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import EntryReader, ReplicaCache
+from sidecar.base.records import Json
+from sidecar.base.resources import memory
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import READ_BYTES, READ_ENTRIES, RETRY_MAX_S, OwnedJournal
 from sidecar.runtime.journals.streams import StreamHub

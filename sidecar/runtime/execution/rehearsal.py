@@ -30,9 +30,10 @@ from bridge.calls.identity.attribution import tagged
 from bridge.jsontext import object_at
 from bridge.lifecycle.chosen_ids import public_id
 from bridge.steps.warm_up import has_read
-from sidecar.errors import AgentError, AgentUnavailable
-from sidecar.ports import EndKind
-from sidecar.records import Json
+from sidecar.base.errors import AgentError, AgentUnavailable
+from sidecar.base.ports import EndKind
+from sidecar.base.records import Json
+from sidecar.base.util.background import fair_timeout
 from sidecar.runtime.agent_state.inquiries import Question, in_tenant, query_local_agent
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.runs import Run, Runs, Zombie
@@ -40,7 +41,6 @@ from sidecar.runtime.agent_state.task_ids import id_for_run
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.execution.turns import AGENT_QUERY_TIMEOUT_S, TurnReader
-from sidecar.util.background import fair_timeout
 
 AFTER_MISS_S = 2.0
 """How long a hidden run may take to end by itself after a refused call, before it is cancelled."""

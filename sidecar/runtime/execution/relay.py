@@ -58,16 +58,16 @@ from bridge.lifecycle.states import GIVEN_UP, TRANSITIONS, State
 from bridge.protection import in_words, may_meet_changed_files, repeated_uses
 from bridge.review import open_question
 from bridge.run import inputs as on
-from sidecar.config import Config
-from sidecar.records import Json, KeyRow
+from sidecar.base.config import Config
+from sidecar.base.records import Json, KeyRow
+from sidecar.base.util.command_line import visible
+from sidecar.base.util.host import home
 from sidecar.runtime.agent_state.contexts import reply_row
 from sidecar.runtime.agent_state.local_agent import AgentProcess
 from sidecar.runtime.agent_state.task_ids import rows_of_run
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import OwnedJournal
 from sidecar.runtime.journals.views import ViewBuilder
-from sidecar.util.command_line import visible
-from sidecar.util.host import home
 
 log = logging.getLogger(__name__)
 

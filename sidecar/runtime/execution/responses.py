@@ -18,10 +18,10 @@ from http import HTTPStatus
 from bridge.a2a.protocol.faults import error_object, http_failure_object, refusal_object
 from bridge.lifecycle import answered
 from bridge.lifecycle.states import GIVEN_UP
-from sidecar.errors import ConfigError, SecretUnreadable
-from sidecar.ports import RunEnd, Sealer
-from sidecar.records import Json
-from sidecar.responses import AgentResponse, CookieJar, TaskHeaders
+from sidecar.base.errors import ConfigError, SecretUnreadable
+from sidecar.base.ports import RunEnd, Sealer
+from sidecar.base.records import Json
+from sidecar.base.responses import AgentResponse, CookieJar, TaskHeaders
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.journals.journal import OwnedJournal

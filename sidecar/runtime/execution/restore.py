@@ -34,9 +34,10 @@ from bridge.resume import losses
 from bridge.resume.bookkeeping import covers_file
 from bridge.review import DONE
 from bridge.step_kinds import database_of
-from sidecar.errors import AgentUnavailable, StoreError, WorkspaceError
-from sidecar.ports import EntryReader, KeyValue
-from sidecar.records import Caller, Json, TaskView
+from sidecar.base.errors import AgentUnavailable, StoreError, WorkspaceError
+from sidecar.base.ports import EntryReader, KeyValue
+from sidecar.base.records import Caller, Json, TaskView
+from sidecar.base.util.command_line import visible
 from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
 from sidecar.runtime.agent_state.lookups import (
     BINDING_LOOKUPS_MAX,
@@ -57,7 +58,6 @@ from sidecar.runtime.execution.splices import ConversationSplices
 from sidecar.runtime.journals.bindings import Binding
 from sidecar.runtime.journals.journal import OwnedJournal, entries_of
 from sidecar.runtime.workspace.rewind import Rewind
-from sidecar.util.command_line import visible
 
 log = logging.getLogger(__name__)
 

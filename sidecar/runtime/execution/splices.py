@@ -10,8 +10,8 @@ from bridge.a2a.protocol.dialect import ENDS_STREAM
 from bridge.a2a.turns.shared_history import Served
 from bridge.resume.losses import changes_memory
 from bridge.resume.requests import with_loss, with_tasks
-from sidecar.errors import StoreError
-from sidecar.records import Caller, Json, TaskView
+from sidecar.base.errors import StoreError
+from sidecar.base.records import Caller, Json, TaskView
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup, has_ended
 from sidecar.runtime.agent_state.runs import POLL_S, ResumePlanner, Runs

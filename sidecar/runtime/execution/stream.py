@@ -25,7 +25,7 @@ from bridge.a2a.turns.turn_end import INTERIM, TurnEnd, closing_event
 from bridge.lifecycle.states import State
 from bridge.run import inputs as on
 from bridge.run.state import Close, StreamEnd, TurnShape
-from sidecar.errors import (
+from sidecar.base.errors import (
     AgentError,
     AgentLacksOperation,
     AgentRefuses,
@@ -33,8 +33,8 @@ from sidecar.errors import (
     AgentTooLarge,
     AgentUnavailable,
 )
-from sidecar.ports import AgentRun, EndKind, RunEnd
-from sidecar.records import Json
+from sidecar.base.ports import AgentRun, EndKind, RunEnd
+from sidecar.base.records import Json
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import TaskAgentClient

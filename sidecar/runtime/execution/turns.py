@@ -13,16 +13,16 @@ from bridge.a2a.protocol.dialect import COMPLETED, state_of
 from bridge.a2a.reconciliation.notices import AGENT_RESTARTED, AUTO, OTHER_AGENT, REPLAY
 from bridge.a2a.task.ids import IdMap
 from bridge.a2a.turns.turn_end import TurnEnd
-from sidecar.errors import AgentError, StoreError
-from sidecar.ports import AgentRun, EndKind
-from sidecar.records import Json, TaskView
-from sidecar.resources import memory
+from sidecar.base.errors import AgentError, StoreError
+from sidecar.base.ports import AgentRun, EndKind
+from sidecar.base.records import Json, TaskView
+from sidecar.base.resources import memory
+from sidecar.base.util.background import fair_timeout
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup, has_ended
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.journals.bindings import Binding
-from sidecar.util.background import fair_timeout
 
 log = logging.getLogger(__name__)
 

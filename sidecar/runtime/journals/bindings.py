@@ -11,10 +11,10 @@ from typing import NamedTuple
 from bridge.entries import Bound, parse_entry
 from bridge.journal import Kind
 from bridge.lifecycle.handoff import Handoff
-from sidecar.ports import EntryReader
-from sidecar.records import Json
+from sidecar.base.ports import EntryReader
+from sidecar.base.records import Json
+from sidecar.base.util.caches import BoundedDict
 from sidecar.runtime.journals.journal import read_pages
-from sidecar.util.caches import BoundedDict
 
 CACHE_SIZE = 1_000
 

@@ -12,10 +12,10 @@ from collections.abc import Mapping
 
 from bridge.a2a.auth.credentials import Credentials, Pairs, declared_names, find
 from bridge.lifecycle import answered
-from sidecar.errors import SecretUnreadable
-from sidecar.ports import AgentLink, Sealer
-from sidecar.records import Json
-from sidecar.responses import CALLER
+from sidecar.base.errors import SecretUnreadable
+from sidecar.base.ports import AgentLink, Sealer
+from sidecar.base.records import Json
+from sidecar.base.responses import CALLER
 from sidecar.runtime.environment import Environment
 
 HEADERS, DIGESTS = "headers", "digests"

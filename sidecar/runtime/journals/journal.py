@@ -23,20 +23,20 @@ from bridge.journal import TERMINAL, Draft, Entry, Fence, Kind, Tip, chain
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import GIVEN_UP
-from sidecar import failpoints
-from sidecar.errors import StoreError, StoreRewound, StoreUnavailable
-from sidecar.ports import EntryReader, JournalStore, Voter
-from sidecar.records import KeyRow, TaskView
-from sidecar.resources.limits import FAILOVER_S
+from sidecar.base import failpoints
+from sidecar.base.errors import StoreError, StoreRewound, StoreUnavailable
+from sidecar.base.ports import EntryReader, JournalStore, Voter
+from sidecar.base.records import KeyRow, TaskView
+from sidecar.base.resources.limits import FAILOVER_S
+from sidecar.base.util.background import backoff, spawn
 from sidecar.runtime.concurrency import ClientWrites
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.notices import log_task_end
 from sidecar.runtime.journals.streams import StreamHub, stream_items
 from sidecar.runtime.sessions import OwnLease
-from sidecar.util.background import backoff, spawn
 
 if TYPE_CHECKING:
-    from sidecar.telemetry.spans import TaskSpans
+    from sidecar.base.telemetry.spans import TaskSpans
 
 log = logging.getLogger(__name__)
 

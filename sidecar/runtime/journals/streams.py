@@ -20,10 +20,10 @@ from bridge.journal import REVIEWS, Entry, Kind
 from bridge.jsontext import parse, parse_stored, write
 from bridge.lifecycle import answered
 from bridge.run.transitions import TURN_ENDED
-from sidecar.errors import RpcError, SidecarError
-from sidecar.records import Frame, Json
-from sidecar.resources import memory
-from sidecar.responses import AgentResponse
+from sidecar.base.errors import RpcError, SidecarError
+from sidecar.base.records import Frame, Json
+from sidecar.base.resources import memory
+from sidecar.base.responses import AgentResponse
 
 # -----------------------------------------------------------------------------------------------------------------
 # Conversion of journal entries to notes: the events, stream ends and errors that a follower sees.

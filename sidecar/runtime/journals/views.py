@@ -15,8 +15,8 @@ from bridge.journal import TERMINAL, Entry, Kind
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.lifecycle.summary import at_work
-from sidecar.ports import Clock
-from sidecar.records import Caller, Json, TaskView
+from sidecar.base.ports import Clock
+from sidecar.base.records import Caller, Json, TaskView
 
 _VIEW_KINDS = TERMINAL | {Kind.DISPATCHED, Kind.INPUT, Kind.EVENT, Kind.SUSPENDED}
 

@@ -24,9 +24,9 @@ from bridge.review import resolution
 from bridge.run.transitions import doubts_only_output
 from bridge.workspace.history import is_files
 from bridge.workspace.tree import escaped
-from sidecar.errors import OrderRefused, StoreUnavailable
-from sidecar.ports import EntryReader, TaskService
-from sidecar.records import Json, SendCall, TaskOrder
+from sidecar.base.errors import OrderRefused, StoreUnavailable
+from sidecar.base.ports import EntryReader, TaskService
+from sidecar.base.records import Json, SendCall, TaskOrder
 from sidecar.runtime.execution.calls import StoredHeaders
 from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.journals.journal import entries_of

@@ -19,15 +19,15 @@ from bridge.errors import BridgeError
 from bridge.journal import Entry
 from bridge.jsontext import parse, write
 from bridge.lifecycle.alerts import chat_message
-from sidecar.errors import StoreError
-from sidecar.failpoints import reach
-from sidecar.ports import DeliveryResult, EntryReader, Gauge, KeyValue, StoppedTasks
-from sidecar.records import StoppedTask
+from sidecar.base.errors import StoreError
+from sidecar.base.failpoints import reach
+from sidecar.base.ports import DeliveryResult, EntryReader, Gauge, KeyValue, StoppedTasks
+from sidecar.base.records import StoppedTask
+from sidecar.base.telemetry.context import PLAIN, LogThrottle
+from sidecar.base.util.background import backoff
+from sidecar.base.util.command_line import counted, visible
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.telemetry.context import PLAIN, LogThrottle
-from sidecar.util.background import backoff
-from sidecar.util.command_line import counted, visible
 
 log = logging.getLogger(__name__)
 

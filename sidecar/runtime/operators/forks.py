@@ -30,10 +30,11 @@ from bridge.lifecycle.groups import agent_name
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from bridge.protection import inheritance
-from sidecar.errors import OrderRefused, StoreUnavailable
-from sidecar.ports import EntryReader
-from sidecar.records import Json, TaskOrder
-from sidecar.resources import memory
+from sidecar.base.errors import OrderRefused, StoreUnavailable
+from sidecar.base.ports import EntryReader
+from sidecar.base.records import Json, TaskOrder
+from sidecar.base.resources import memory
+from sidecar.base.util.host import home
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import StoredHeaders
 from sidecar.runtime.journals.credentials import DIGESTS, HEADERS, ClientCredentials
@@ -42,7 +43,6 @@ from sidecar.runtime.journals.views import task_identity
 from sidecar.runtime.ownership.claim import Claimer
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.util.host import home
 
 BEGIN_TRIES = 20
 _FROM_ORIGINAL = ("protocol", "extensions", "unary", DIGESTS)

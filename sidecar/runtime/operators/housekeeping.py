@@ -7,12 +7,12 @@ import logging
 from collections.abc import Collection
 from typing import Protocol
 
-from sidecar.errors import StoreError
-from sidecar.ports import Cleanup, Gauge, Placement
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import Cleanup, Gauge, Placement
+from sidecar.host.workspace.marker import displaced_places
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.ownership.owner import OwnerTable
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.workspace.marker import displaced_places
 
 log = logging.getLogger(__name__)
 

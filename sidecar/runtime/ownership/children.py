@@ -11,7 +11,7 @@ import logging
 from bridge.calls.services.children import OpenChildren
 from bridge.entries import parse_entry
 from bridge.journal import Kind
-from sidecar.ports import CHILD_NOT_FOUND, EntryReader, PushSender
+from sidecar.base.ports import CHILD_NOT_FOUND, EntryReader, PushSender
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import entries_of
 

@@ -22,9 +22,9 @@ from bridge.lifecycle.envelope import Intent
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import Outbox, with_default_id
 from bridge.lifecycle.work import is_worker_journal
-from sidecar.failpoints import reach
-from sidecar.ports import JournalStore
-from sidecar.records import Json, KeyRow, TaskView
+from sidecar.base.failpoints import reach
+from sidecar.base.ports import JournalStore
+from sidecar.base.records import Json, KeyRow, TaskView
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.views import ViewBuilder

@@ -11,7 +11,7 @@ from typing import Protocol
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.journal import Entry
 from bridge.lifecycle.handoff import Handoff
-from sidecar.ports import EntryReader, Inbox, JournalStore, KeyValue, ReplicaCache
+from sidecar.base.ports import EntryReader, Inbox, JournalStore, KeyValue, ReplicaCache
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup, redirect_first_message
 from sidecar.runtime.agent_state.runs import Runs

@@ -12,14 +12,14 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import clear_receivers_body
 from bridge.lifecycle.states import State
 from bridge.run.transitions import doubts_only_output
-from sidecar.errors import Fenced
-from sidecar.records import InboxRow, Json, KeyRow
+from sidecar.base.errors import Fenced
+from sidecar.base.records import InboxRow, Json, KeyRow
+from sidecar.base.util.caches import BoundedDict
 from sidecar.runtime.agent_state.lookups import InboxStore
 from sidecar.runtime.ownership.owner import Owner
 from sidecar.runtime.ownership.registry import FROM_CALLERS, OwnerRegistry
 from sidecar.runtime.requirements import PROOF
 from sidecar.runtime.sessions import OwnLease
-from sidecar.util.caches import BoundedDict
 
 # -----------------------------------------------------------------------------------------------------------------
 # Execution of an operator's order by the task's owner.

@@ -8,16 +8,16 @@ import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 
-from sidecar.errors import StoreError
-from sidecar.ports import AgentLink, Leases
-from sidecar.records import RenewalResult, Session, SessionRow
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import AgentLink, Leases
+from sidecar.base.records import RenewalResult, Session, SessionRow
+from sidecar.base.telemetry.context import LogThrottle
+from sidecar.base.util.background import spawn, wait_for_event
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.ownership.owner import Owner
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.scheduling.scheduler import RunScheduler
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.telemetry.context import LogThrottle
-from sidecar.util.background import spawn, wait_for_event
 
 log = logging.getLogger(__name__)
 

@@ -15,18 +15,18 @@ from bridge.a2a.task.journal_fold import refold
 from bridge.jsontext import parse
 from bridge.lifecycle import push
 from bridge.lifecycle.push import Body, DeliveryStatus, Outbox, Receiver
-from sidecar.errors import StoreError, StoreUnavailable
-from sidecar.failpoints import reach
-from sidecar.ports import DeliveryResult, EntryReader, Notification, PushSender
-from sidecar.records import Frame
-from sidecar.resources import memory
+from sidecar.base.errors import StoreError, StoreUnavailable
+from sidecar.base.failpoints import reach
+from sidecar.base.ports import DeliveryResult, EntryReader, Notification, PushSender
+from sidecar.base.records import Frame
+from sidecar.base.resources import memory
+from sidecar.base.util.background import backoff, cancel_all, spawn
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import OwnedJournal
 from sidecar.runtime.journals.streams import StreamHub
 from sidecar.runtime.ownership.children import RemoteChildren
 from sidecar.runtime.ownership.owner import Owner, OwnerTable
 from sidecar.runtime.sessions import OwnLease
-from sidecar.util.background import backoff, cancel_all, spawn
 
 log = logging.getLogger(__name__)
 

@@ -20,9 +20,9 @@ from bridge.lifecycle.states import State
 from bridge.run import inputs as on
 from bridge.run.machine import ACTIVE, CONCLUDING, OWNED
 from bridge.run.state import Request, RequestKind, RunPhase
-from sidecar.errors import StoreError
-from sidecar.ports import EntryReader
-from sidecar.records import Json, KeyRow
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import EntryReader
+from sidecar.base.records import Json, KeyRow
 from sidecar.runtime.agent_state.runs import OpenCalls
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment

@@ -26,11 +26,12 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import queue_entries
 from bridge.lifecycle.states import GIVEN_UP, State
 from bridge.run.state import Request, RequestKind
-from sidecar.errors import RpcError, StoreError, StoreUnavailable
-from sidecar.failpoints import reach
-from sidecar.ports import AgentLink, Inbox, Placement, PushSender, ReplicaCache, TaskCatalog
-from sidecar.records import AcceptedMessage, Caller, HandoffRow, Json, KeyRow, ListQuery, SendCall, TaskView
-from sidecar.resources import memory
+from sidecar.base.errors import RpcError, StoreError, StoreUnavailable
+from sidecar.base.failpoints import reach
+from sidecar.base.ports import AgentLink, Inbox, Placement, PushSender, ReplicaCache, TaskCatalog
+from sidecar.base.records import AcceptedMessage, Caller, HandoffRow, Json, KeyRow, ListQuery, SendCall, TaskView
+from sidecar.base.resources import memory
+from sidecar.base.util.background import fair_timeout
 from sidecar.runtime.agent_state.task_ids import rows_of_dispatch
 from sidecar.runtime.concurrency import KeyedLock
 from sidecar.runtime.environment import Environment
@@ -43,7 +44,6 @@ from sidecar.runtime.ownership.outbox import Outboxes
 from sidecar.runtime.ownership.owner import Owner, OwnerTable
 from sidecar.runtime.requirements import GroupRequirement
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.util.background import fair_timeout
 
 log = logging.getLogger(__name__)
 

@@ -23,15 +23,15 @@ from bridge.lifecycle import answered
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.sender import Sender, content_of, metadata_of
 from bridge.principals import is_authenticated
-from sidecar.errors import ConfigError, StoreError, StoreUnavailable
-from sidecar.ports import TaskCatalog
-from sidecar.records import Json, KeyRow, SendCall
+from sidecar.base.errors import ConfigError, StoreError, StoreUnavailable
+from sidecar.base.ports import TaskCatalog
+from sidecar.base.records import Json, KeyRow, SendCall
+from sidecar.base.util.caches import BoundedDict
 from sidecar.runtime.agent_state.task_ids import time_of_row
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.util.caches import BoundedDict
 
 REMEMBERED_MAX = 10_000
 POLL_S, OWNER_WAIT_S = 0.05, 30.0

@@ -10,8 +10,8 @@ from bridge.journal import Entry
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.recovery import DeadLetter, Decision, Resume, Wait
 from bridge.lifecycle.restarts import Lifetime, Rerun, crashes_suffered, must_run_alone
+from sidecar.base.util.caches import BoundedDict
 from sidecar.runtime.environment import Environment
-from sidecar.util.caches import BoundedDict
 
 CRASHES_MAX, WAITING_MAX = 1000, 10_000
 RECHECK_MS = 250

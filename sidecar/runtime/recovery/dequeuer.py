@@ -22,16 +22,16 @@ from bridge.lifecycle.queue import (
     lane_of,
     next_tasks,
 )
-from sidecar.errors import ConfigError, SidecarError, StoreError
-from sidecar.ports import AgentLink, KeyValue, QueueIndex
+from sidecar.base.errors import ConfigError, SidecarError, StoreError
+from sidecar.base.ports import AgentLink, KeyValue, QueueIndex
+from sidecar.base.telemetry.context import LogThrottle
+from sidecar.base.util.background import wait_for_event
 from sidecar.runtime.agent_state.cards import Predecessors
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.recovery.survivors import Survivors
 from sidecar.runtime.scheduling.backlog import COUNT_S, Backlog
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.telemetry.context import LogThrottle
-from sidecar.util.background import wait_for_event
 
 log = logging.getLogger(__name__)
 

@@ -15,8 +15,8 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import DeliveryStatus
 from bridge.lifecycle.states import State
 from bridge.lifecycle.summary import WORKING, at_work
-from sidecar.ports import Observer, Placement
-from sidecar.records import HandoffRow
+from sidecar.base.ports import Observer, Placement
+from sidecar.base.records import HandoffRow
 from sidecar.runtime.ownership.registry import OwnerRegistry
 
 LEARN_AFTER_MS = 1_000

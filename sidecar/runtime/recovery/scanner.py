@@ -44,10 +44,12 @@ from bridge.lifecycle.recovery import (
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.summary import WORKING
 from bridge.lifecycle.work import is_worker_journal
-from sidecar.errors import SidecarError, StoreError
-from sidecar.ports import Inbox, JournalStore, KeyValue, TaskCatalog, WorkScan
-from sidecar.records import Caller, HandoffRow, SessionRow
-from sidecar.resources import memory
+from sidecar.base.errors import SidecarError, StoreError
+from sidecar.base.ports import Inbox, JournalStore, KeyValue, TaskCatalog, WorkScan
+from sidecar.base.records import Caller, HandoffRow, SessionRow
+from sidecar.base.resources import memory
+from sidecar.base.telemetry.context import PLAIN, LogThrottle
+from sidecar.base.util.background import cancel_all, spawn, wait_for_event
 from sidecar.runtime.agent_state.cards import Predecessors
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.refused_runs import load_refusal
@@ -69,8 +71,6 @@ from sidecar.runtime.recovery.reclaim import (
     release_unrunnable,
 )
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.telemetry.context import PLAIN, LogThrottle
-from sidecar.util.background import cancel_all, spawn, wait_for_event
 
 log = logging.getLogger(__name__)
 

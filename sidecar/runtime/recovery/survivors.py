@@ -21,9 +21,10 @@ from bridge.jsontext import objects_in, parse, write
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import label
 from bridge.lifecycle.states import State
-from sidecar.errors import AgentError, AgentLacksOperation, StoreUnavailable
-from sidecar.ports import KeyValue, Readiness, WorkScan
-from sidecar.records import HandoffRow
+from sidecar.base.errors import AgentError, AgentLacksOperation, StoreUnavailable
+from sidecar.base.ports import KeyValue, Readiness, WorkScan
+from sidecar.base.records import HandoffRow
+from sidecar.base.util.background import fair_timeout
 from sidecar.runtime.agent_state.inquiries import in_tenant
 from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
 from sidecar.runtime.agent_state.openings import Opening
@@ -33,7 +34,6 @@ from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.journals.journal import entries_of
 from sidecar.runtime.scheduling.scheduler import AgentSlots
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.util.background import fair_timeout
 
 log = logging.getLogger(__name__)
 

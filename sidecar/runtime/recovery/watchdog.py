@@ -14,12 +14,12 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from sidecar.ports import Probe
+from sidecar.base.ports import Probe
+from sidecar.base.util.caches import BoundedDict
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.ownership.owner import Owner, OwnerTable
-from sidecar.util.caches import BoundedDict
 
 log = logging.getLogger(__name__)
 

@@ -34,9 +34,10 @@ from bridge.journal import Entry, Kind
 from bridge.lifecycle import answered
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import TRANSITIONS
-from sidecar.errors import AgentUnavailable, StoreError, StoreUnavailable
-from sidecar.ports import AgentLink
-from sidecar.records import Caller, Json, KeyRow, TaskView, Use
+from sidecar.base.errors import AgentUnavailable, StoreError, StoreUnavailable
+from sidecar.base.ports import AgentLink
+from sidecar.base.records import Caller, Json, KeyRow, TaskView, Use
+from sidecar.base.util.caches import ExpiringCache
 from sidecar.runtime.agent_state.inquiries import NO_REPLY, Inquiries, Question, Reply, in_tenant
 from sidecar.runtime.concurrency import KeyedLock
 from sidecar.runtime.environment import Environment
@@ -46,7 +47,6 @@ from sidecar.runtime.journals.journal import read_pages
 from sidecar.runtime.journals.notices import not_found
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.requests.reads import AHEAD_POLLS_MAX, AHEAD_S, READ_BYTES, RequestStore
-from sidecar.util.caches import ExpiringCache
 
 log = logging.getLogger(__name__)
 

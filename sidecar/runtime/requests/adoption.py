@@ -26,9 +26,10 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.principals import is_authenticated
 from bridge.run.state import Request, RequestKind
-from sidecar.errors import AgentError, AgentTimeout, AgentUnavailable
-from sidecar.ports import TaskCatalog
-from sidecar.records import Caller, Json, ListQuery
+from sidecar.base.errors import AgentError, AgentTimeout, AgentUnavailable
+from sidecar.base.ports import TaskCatalog
+from sidecar.base.records import Caller, Json, ListQuery
+from sidecar.base.util.caches import ExpiringCache
 from sidecar.runtime.agent_state.contexts import is_foreign, reservation
 from sidecar.runtime.agent_state.inquiries import Question, in_tenant, query_local_agent
 from sidecar.runtime.agent_state.local_agent import LocalAgent
@@ -42,7 +43,6 @@ from sidecar.runtime.ownership.claim import Claimer
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.requests.access import agent_unreachable_error
 from sidecar.runtime.sessions import OwnLease
-from sidecar.util.caches import ExpiringCache
 
 log = logging.getLogger(__name__)
 

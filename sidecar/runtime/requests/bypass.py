@@ -22,9 +22,9 @@ from bridge.a2a.task.current_owner import NO_HOLDER, Holder
 from bridge.a2a.task.fold import with_history
 from bridge.jsontext import write
 from bridge.principals import is_authenticated
-from sidecar.errors import AgentError, AgentUnavailable, RpcError, StoreError
-from sidecar.ports import AgentLink, AgentRun, EndKind, PushConfigs, RunEnd, TaskCatalog
-from sidecar.records import (
+from sidecar.base.errors import AgentError, AgentUnavailable, RpcError, StoreError
+from sidecar.base.ports import AgentLink, AgentRun, EndKind, PushConfigs, RunEnd, TaskCatalog
+from sidecar.base.records import (
     NOT_JOURNALLED,
     AcceptedMessage,
     Caller,
@@ -36,11 +36,11 @@ from sidecar.records import (
     SendCall,
     Use,
 )
+from sidecar.base.util.caches import ExpiringCache
 from sidecar.runtime.agent_state.contexts import is_foreign
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.responses import error_of, unusable_response
 from sidecar.runtime.journals.notices import not_found, task_ended_error
-from sidecar.util.caches import ExpiringCache
 
 log = logging.getLogger(__name__)
 

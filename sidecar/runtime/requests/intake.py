@@ -33,8 +33,9 @@ from bridge.lifecycle.envelope import (
 )
 from bridge.lifecycle.push import with_default_id
 from bridge.lifecycle.states import State
-from sidecar.ports import AgentLink, TaskCatalog
-from sidecar.records import AcceptedMessage, Caller, HandoffRow, Json, KeyRow, SendCall
+from sidecar.base.ports import AgentLink, TaskCatalog
+from sidecar.base.records import AcceptedMessage, Caller, HandoffRow, Json, KeyRow, SendCall
+from sidecar.base.telemetry.requests import request_notes
 from sidecar.runtime.agent_state.task_ids import free_journal, id_key
 from sidecar.runtime.concurrency import KeyedLock
 from sidecar.runtime.environment import Environment
@@ -50,7 +51,6 @@ from sidecar.runtime.requests.access import AccessControl
 from sidecar.runtime.requests.push_configs import TaskPushConfigs
 from sidecar.runtime.requests.reads import TaskQueries
 from sidecar.runtime.sessions import OwnLease
-from sidecar.telemetry.requests import request_notes
 
 T = TypeVar("T")
 

@@ -15,8 +15,8 @@ from dataclasses import replace
 from bridge.a2a.auth.access import Answer, CallerRelation, TaskAccess, caller_relation
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.a2a.protocol.params import PAGE_SIZE_MAX
-from sidecar.errors import AgentUnavailable, StoreError
-from sidecar.records import Caller, ListQuery, TaskView, ViewPage
+from sidecar.base.errors import AgentUnavailable, StoreError
+from sidecar.base.records import Caller, ListQuery, TaskView, ViewPage
 from sidecar.runtime.agent_state.cards import listing_key
 from sidecar.runtime.agent_state.inquiries import PAGES_MAX, Question, Reply, in_tenant
 from sidecar.runtime.concurrency import KeyedLock

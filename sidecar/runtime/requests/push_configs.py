@@ -21,10 +21,10 @@ from bridge.a2a.reconciliation.adoption import adopted_from
 from bridge.lifecycle import push
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import Outbox, Receiver
-from sidecar.errors import AgentError, RpcError, StoreUnavailable
-from sidecar.ports import EntryReader, PushSender
-from sidecar.records import AcceptedMessage, Caller, Json, SendCall
-from sidecar.resources import memory
+from sidecar.base.errors import AgentError, RpcError, StoreUnavailable
+from sidecar.base.ports import EntryReader, PushSender
+from sidecar.base.records import AcceptedMessage, Caller, Json, SendCall
+from sidecar.base.resources import memory
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment

@@ -24,10 +24,11 @@ from bridge.entries import parse_entry
 from bridge.journal import Kind
 from bridge.jsontext import parse, write
 from bridge.lifecycle.states import FINAL, State
-from sidecar.errors import StoreUnavailable
-from sidecar.ports import KeyValue, Placement, Readiness, TaskCatalog
-from sidecar.records import Caller, Json, ListPage, ListQuery, TaskView, ViewPage
-from sidecar.resources import memory
+from sidecar.base.errors import StoreUnavailable
+from sidecar.base.ports import KeyValue, Placement, Readiness, TaskCatalog
+from sidecar.base.records import Caller, Json, ListPage, ListQuery, TaskView, ViewPage
+from sidecar.base.resources import memory
+from sidecar.base.util.caches import ExpiringCache
 from sidecar.runtime.agent_state.task_ids import journal_of
 from sidecar.runtime.concurrency import KeyedLock
 from sidecar.runtime.environment import Environment
@@ -35,7 +36,6 @@ from sidecar.runtime.journals.journal import entries_of, read_pages
 from sidecar.runtime.journals.notices import not_found
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.sessions import OwnLease
-from sidecar.util.caches import ExpiringCache
 
 COMMIT_WAIT_S = 1.0
 STALE_S = 0.5

@@ -19,15 +19,15 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import CHILDREN, Place, QueueSize, at_depth, label, lane_of
 from bridge.lifecycle.states import State
 from bridge.principals import is_authenticated
-from sidecar.errors import ConfigError, RpcError
-from sidecar.ports import EntryReader, Gauge, QueueIndex
-from sidecar.records import Caller, SendCall
-from sidecar.responses import AgentResponse
+from sidecar.base.errors import ConfigError, RpcError
+from sidecar.base.ports import EntryReader, Gauge, QueueIndex
+from sidecar.base.records import Caller, SendCall
+from sidecar.base.responses import AgentResponse
+from sidecar.base.util.caches import ExpiringCache
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.scheduling.scheduler import AgentSlots
 from sidecar.runtime.sessions import OwnLease
-from sidecar.util.caches import ExpiringCache
 
 COUNT_S = 1.0
 """How old the count of queued tasks may be. Other sidecars can exceed the bound by what they add in this time."""

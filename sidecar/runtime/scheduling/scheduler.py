@@ -10,7 +10,7 @@ from typing import Any
 from bridge.journal import Fence
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.slots import Slots
-from sidecar.resources import memory
+from sidecar.base.resources import memory
 from sidecar.runtime.concurrency import BackgroundTasks
 
 

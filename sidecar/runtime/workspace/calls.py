@@ -20,8 +20,8 @@ from bridge.workspace.history import MODEL, READ, TOOL, conversation_length
 from bridge.workspace.replay import TURN_END, FileReplay, Unused
 from bridge.workspace.times import CALL_TIMES_MAX, newer
 from bridge.workspace.tree import Exclusions, Tree, changes, differing, escaped, listed, unescaped
-from sidecar.errors import FilesInDoubt, StoreError, WorkspaceError
-from sidecar.records import Json
+from sidecar.base.errors import FilesInDoubt, StoreError, WorkspaceError
+from sidecar.base.records import Json
 from sidecar.runtime.workspace.files import FileJournal, TaskFiles, read_history
 
 

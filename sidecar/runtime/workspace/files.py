@@ -31,19 +31,19 @@ from bridge.workspace.excluded import PLACES_MAX, Places
 from bridge.workspace.history import History, chunks_of, content_body, ends_pack, snapshot_bodies
 from bridge.workspace.times import Times, newer
 from bridge.workspace.tree import Exclusions, Node, Tree, changed, changes, escaped, is_below, listed, without
-from sidecar.agent_side import writers
-from sidecar.agent_side.client import AgentSideClient
-from sidecar.agent_side.repository import Repository
-from sidecar.config.workspace import WorkspaceOptions
-from sidecar.errors import FilesInDoubt, StoreError, WorkspaceError, WorkspaceTooLarge
-from sidecar.failpoints import reach
-from sidecar.ports import EntryReader
-from sidecar.records import Json
-from sidecar.resources import memory
+from sidecar.base.config.workspace import WorkspaceOptions
+from sidecar.base.errors import FilesInDoubt, StoreError, WorkspaceError, WorkspaceTooLarge
+from sidecar.base.failpoints import reach
+from sidecar.base.ports import EntryReader
+from sidecar.base.records import Json
+from sidecar.base.resources import memory
+from sidecar.host.agent_side import writers
+from sidecar.host.agent_side.client import AgentSideClient
+from sidecar.host.agent_side.repository import Repository
+from sidecar.host.workspace import room
+from sidecar.host.workspace.directory import CHUNK_BYTES, Digests, Directory
+from sidecar.host.workspace.marker import Marker, Notes, displaced_places, forget_restores
 from sidecar.runtime.journals.journal import OwnedJournal, entries_of
-from sidecar.workspace import room
-from sidecar.workspace.directory import CHUNK_BYTES, Digests, Directory
-from sidecar.workspace.marker import Marker, Notes, displaced_places, forget_restores
 
 log = logging.getLogger(__name__)
 

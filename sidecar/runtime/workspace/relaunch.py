@@ -19,9 +19,9 @@ from bridge.lifecycle.states import State
 from bridge.review import DONE
 from bridge.workspace import git
 from bridge.workspace.history import FIRST_TURN
-from sidecar.config import Config
-from sidecar.errors import StoreError, WorkspaceError
-from sidecar.ports import EntryReader
+from sidecar.base.config import Config
+from sidecar.base.errors import StoreError, WorkspaceError
+from sidecar.base.ports import EntryReader
 from sidecar.runtime.agent_state.runs import Runs, token_of_run
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import entries_of

@@ -13,9 +13,9 @@ from bridge.workspace.displaced import Displaced
 from bridge.workspace.history import FIRST_TURN, History
 from bridge.workspace.outer import Checkout
 from bridge.workspace.tree import Tree, changed, differing, escaped, is_git_data, listed
-from sidecar.agent_side import writers
-from sidecar.agent_side.repository import Repository
-from sidecar.errors import WorkspaceError
+from sidecar.base.errors import WorkspaceError
+from sidecar.host.agent_side import writers
+from sidecar.host.agent_side.repository import Repository
 from sidecar.runtime.workspace.files import FileSource, TaskFiles
 
 PROCESS_POLL_S = 0.25

@@ -13,7 +13,7 @@ from bridge.workspace import ignored, late
 from bridge.workspace.history import FIRST_TURN, History
 from bridge.workspace.tree import Changes, Tree, changed, changes, same, without_parent
 from bridge.workspace.turns import changes_at, edits_of, has_writing_command
-from sidecar.errors import WorkspaceError
+from sidecar.base.errors import WorkspaceError
 from sidecar.runtime.agent_state.runs import Run
 from sidecar.runtime.workspace.files import FileSource, TaskFiles, read_history
 from sidecar.runtime.workspace.restores import PROCESS_POLL_S

@@ -26,11 +26,13 @@ from bridge.workspace.replay import Unused
 from bridge.workspace.times import Times
 from bridge.workspace.tree import Node, Tree, differing, escaped, listed
 from bridge.workspace.turns import common_state, final_snapshot, is_related, next_turn
-from sidecar.agent_side import writers
-from sidecar.config.workspace import OWN_DIRECTORY
-from sidecar.errors import AgentError, ConfigError, FilesInDoubt, StoreError, WorkspaceError
-from sidecar.ports import AgentLink, EntryReader
-from sidecar.records import Json
+from sidecar.base.config.workspace import OWN_DIRECTORY
+from sidecar.base.errors import AgentError, ConfigError, FilesInDoubt, StoreError, WorkspaceError
+from sidecar.base.ports import AgentLink, EntryReader
+from sidecar.base.records import Json
+from sidecar.base.util.background import fair_timeout
+from sidecar.host.agent_side import writers
+from sidecar.host.workspace.directory import has_link, is_copy
 from sidecar.runtime.agent_state.lookups import ContextLookup
 from sidecar.runtime.agent_state.runs import Runs, token_of_run
 from sidecar.runtime.environment import Environment
@@ -40,8 +42,6 @@ from sidecar.runtime.workspace.calls import RunFiles
 from sidecar.runtime.workspace.files import FileJournal, TaskFiles, read_history
 from sidecar.runtime.workspace.restores import PROCESS_POLL_S, Restorer
 from sidecar.runtime.workspace.rewind import Rewind
-from sidecar.util.background import fair_timeout
-from sidecar.workspace.directory import has_link, is_copy
 
 POLL_S = 0.05
 AGENT_TIMEOUT_S = 2.0

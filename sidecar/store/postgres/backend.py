@@ -16,10 +16,11 @@ from pathlib import Path
 import orjson
 
 from bridge.consensus.lease import LEASE_MARGIN_MS, LEASE_TTL_MS
-from sidecar.config.store_url import PostgresUrl
-from sidecar.errors import StoreCorrupt, StoreError
-from sidecar.ports import BlockingStore, Store, StoreInspector, StoreMonitor
-from sidecar.records import Encryption
+from sidecar.base.config.store_url import PostgresUrl
+from sidecar.base.errors import StoreCorrupt, StoreError
+from sidecar.base.ports import BlockingStore, Store, StoreInspector, StoreMonitor
+from sidecar.base.records import Encryption
+from sidecar.base.util.files import on_failure
 from sidecar.store.postgres import encryption, setup
 from sidecar.store.postgres.blocking import TTL_MS, PostgresBlockingStore, PostgresMonitor
 from sidecar.store.postgres.commits import missing_tips, write_changes
@@ -31,7 +32,6 @@ from sidecar.store.postgres.sessions import SessionTable
 from sidecar.store.postgres.statements import SCHEMA, Statement
 from sidecar.store.postgres.store import PostgresInspector, PostgresStore
 from sidecar.store.sqlite.dump import Dump, DumpedHandoff, open_dump
-from sidecar.util.files import on_failure
 
 log = logging.getLogger(__name__)
 BATCH_HANDOFFS, BATCH_BYTES = 200, 8 << 20

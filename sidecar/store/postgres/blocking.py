@@ -18,8 +18,8 @@ from bridge.errors import MalformedJson
 from bridge.journal import Entry
 from bridge.jsontext import parse_stored
 from bridge.lifecycle.deadletter import is_open_dead_letter
-from sidecar.errors import StoreError
-from sidecar.records import DeadlineRow, OrphanRow, RenewalResult, TaskView
+from sidecar.base.errors import StoreError
+from sidecar.base.records import DeadlineRow, OrphanRow, RenewalResult, TaskView
 from sidecar.store.grouping import GroupCommit, Outcome
 from sidecar.store.postgres.commits import Committer, Operation, append_op, takeover_op
 from sidecar.store.postgres.connection import Database

@@ -37,15 +37,15 @@ from bridge.consensus.takeover import decide_takeover
 from bridge.errors import InvariantViolation
 from bridge.journal import Tip
 from bridge.lifecycle.work import IDLE_STATES
-from sidecar.errors import StoreCorrupt, StoreError, StoreRewound, StoreUnavailable
-from sidecar.failpoints import reach
-from sidecar.records import KeyRow, TaskView
+from sidecar.base.errors import StoreCorrupt, StoreError, StoreRewound, StoreUnavailable
+from sidecar.base.failpoints import reach
+from sidecar.base.records import KeyRow, TaskView
+from sidecar.base.util.caches import BoundedDict
 from sidecar.store.grouping import OPERATION_BYTES, Outcome, size_of
 from sidecar.store.postgres.connection import Database, Row
 from sidecar.store.postgres.rows import COLUMNS, Change, Encoded, HandoffState
 from sidecar.store.postgres.schema import ENDED, entries, handoffs
 from sidecar.store.postgres.statements import CLOCK, NOW_MS, SCHEMA, Statement, escape, json_list, texts
-from sidecar.util.caches import BoundedDict
 
 log = logging.getLogger(__name__)
 

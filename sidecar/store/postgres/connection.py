@@ -14,8 +14,8 @@ from typing import Any
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from sidecar.config.store_url import PostgresUrl
-from sidecar.errors import (
+from sidecar.base.config.store_url import PostgresUrl
+from sidecar.base.errors import (
     ConfigError,
     StoreCorrupt,
     StoreError,
@@ -24,9 +24,9 @@ from sidecar.errors import (
     StoreRewound,
     StoreUnavailable,
 )
-from sidecar.resources.limits import SLOWEST_BYTES_PER_S
+from sidecar.base.resources.limits import SLOWEST_BYTES_PER_S
+from sidecar.base.util.files import check_open, on_failure
 from sidecar.store.postgres.statements import Statement, escape, unescape
-from sidecar.util.files import check_open, on_failure
 
 Row = tuple[Any, ...]
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from sidecar.errors import StoreUnavailable
-from sidecar.failpoints import reach
-from sidecar.records import Encryption
+from sidecar.base.errors import StoreUnavailable
+from sidecar.base.failpoints import reach
+from sidecar.base.records import Encryption
 from sidecar.store.postgres.connection import Database
 from sidecar.store.postgres.maintenance import Maintenance
 from sidecar.store.postgres.sessions import SessionTable

@@ -13,7 +13,7 @@ from bridge.journal import Kind
 from bridge.lifecycle.erasure import keeps_body
 from bridge.lifecycle.push import DeliveryStatus
 from bridge.lifecycle.states import State
-from sidecar.records import IdleTask, StoppedTask
+from sidecar.base.records import IdleTask, StoppedTask
 from sidecar.store.overview import FAILED, dead_letter_sql
 from sidecar.store.postgres.connection import Database
 from sidecar.store.postgres.rows import COLUMNS, HandoffState

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from itertools import chain
 
 from bridge.journal import Entry, Kind
-from sidecar.records import ScannedTask, SessionRow, TaskScan
+from sidecar.base.records import ScannedTask, SessionRow, TaskScan
 from sidecar.store.metering import METERED_HEAD, METERED_TAIL
 from sidecar.store.overview import (
     HOLDS_MESSAGE,

@@ -9,9 +9,18 @@ from typing import Any, NamedTuple
 from sqlalchemy import BigInteger, Select, bindparam, case, cast, func, select, text, tuple_
 
 from bridge.journal import Entry, Fence, Kind
-from sidecar.errors import StoreCorrupt
-from sidecar.failpoints import reach
-from sidecar.records import REPLY_KEYS_MAX, Caller, HandoffRow, InboxRow, KeyRow, ListQuery, TaskView, ViewPage
+from sidecar.base.errors import StoreCorrupt
+from sidecar.base.failpoints import reach
+from sidecar.base.records import (
+    REPLY_KEYS_MAX,
+    Caller,
+    HandoffRow,
+    InboxRow,
+    KeyRow,
+    ListQuery,
+    TaskView,
+    ViewPage,
+)
 from sidecar.store.postgres import shared
 from sidecar.store.postgres.connection import Database, Row
 from sidecar.store.postgres.rows import COLUMNS, HandoffState

@@ -13,7 +13,7 @@ from bridge.lifecycle.push import DeliveryStatus
 from bridge.lifecycle.states import State
 from bridge.lifecycle.summary import SUMMARY_KINDS, HandoffSummary, fold_summary
 from bridge.lifecycle.work import PRINCIPAL
-from sidecar.records import KeyRow, TaskView
+from sidecar.base.records import KeyRow, TaskView
 from sidecar.store.postgres.schema import AT_WORK, ENDED, WAITING, digest, handoffs
 from sidecar.store.postgres.statements import escape
 from sidecar.store.sealing import sealed

@@ -15,9 +15,9 @@ import time
 from typing import Any
 
 from bridge.consensus.lease import Evidence, Lease, age_after_outage, may_claim
-from sidecar.errors import StoreError
-from sidecar.failpoints import reach
-from sidecar.records import RenewalResult, Session, SessionRow
+from sidecar.base.errors import StoreError
+from sidecar.base.failpoints import reach
+from sidecar.base.records import RenewalResult, Session, SessionRow
 from sidecar.store.postgres.connection import Database, Row
 from sidecar.store.postgres.statements import SCHEMA, Statement
 

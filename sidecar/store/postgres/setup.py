@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import psycopg
 
-from sidecar.errors import SchemaNewer, StoreError, StoreReadOnly, StoreUnavailable
+from sidecar.base.errors import SchemaNewer, StoreError, StoreReadOnly, StoreUnavailable
 from sidecar.store.postgres import encryption, queue, shared
 from sidecar.store.postgres.connection import GRANT, Database, connect, translate
 from sidecar.store.postgres.creation import REVISION, TABLES, script

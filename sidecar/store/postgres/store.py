@@ -1,4 +1,4 @@
-"""The store of a sidecar or a command: ``sidecar.ports``' asynchronous protocols over the blocking parts."""
+"""The store of a sidecar or a command: ``sidecar.base.ports``' asynchronous protocols over the blocking parts."""
 
 from __future__ import annotations
 
@@ -12,16 +12,18 @@ from typing import Any, TypeVar
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Entry
-from sidecar.errors import StoreUnavailable
-from sidecar.ports import StoreOverview
-from sidecar.records import (
+from sidecar.base.errors import StoreUnavailable
+from sidecar.base.ports import StoreOverview
+from sidecar.base.records import (
     KeyRow,
     RenewalResult,
     Session,
     SessionRow,
     TaskView,
 )
-from sidecar.resources.limits import FAILOVER_S
+from sidecar.base.resources.limits import FAILOVER_S
+from sidecar.base.util.background import awaited, failed_future, spawn
+from sidecar.base.util.caches import BoundedDict
 from sidecar.store.grouping import OperationBuffer, Queued, take_batch
 from sidecar.store.placement import SingleVoterPlacement
 from sidecar.store.postgres.commits import Blocks, Committer, Operation, append_op, claim_op, lost_error
@@ -32,15 +34,13 @@ from sidecar.store.postgres.reads import UNLIMITED, Reads
 from sidecar.store.postgres.sessions import SessionTable
 from sidecar.store.postgres.wakeups import Wakeups
 from sidecar.store.threads import Threads
-from sidecar.util.background import awaited, failed_future, spawn
-from sidecar.util.caches import BoundedDict
 
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
 # -----------------------------------------------------------------------------------------------------------------
-# Reads. The protocols in ``sidecar.ports`` describe the methods in this module.
+# Reads. The protocols in ``sidecar.base.ports`` describe the methods in this module.
 
 
 READERS = 3

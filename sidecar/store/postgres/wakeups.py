@@ -19,12 +19,12 @@ from contextlib import contextmanager, suppress
 import orjson
 import psycopg
 
-from sidecar.errors import StoreError
-from sidecar.ports import OnChange, OnDeath
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import OnChange, OnDeath
+from sidecar.base.util.background import cancel_all, spawn, wait_for_event
 from sidecar.store.postgres.connection import HAS_ROOM, Database, Row, conninfo
 from sidecar.store.postgres.statements import SCHEMA, Statement, escape, json_list, texts, unescape
 from sidecar.store.threads import Threads
-from sidecar.util.background import cancel_all, spawn, wait_for_event
 
 log = logging.getLogger(__name__)
 

@@ -10,8 +10,8 @@ from sqlalchemy import select
 from bridge.consensus.lease import LEASE_MARGIN_MS, LEASE_TTL_MS
 from bridge.lifecycle.states import FINAL
 from bridge.lifecycle.work import PRINCIPAL
-from sidecar.ports import BlockingStore, Store, StoreInspector, StoreMonitor, StoreOverview
-from sidecar.records import Caller, Encryption
+from sidecar.base.ports import BlockingStore, Store, StoreInspector, StoreMonitor, StoreOverview
+from sidecar.base.records import Caller, Encryption
 from sidecar.store.sqlite import encryption
 from sidecar.store.sqlite.blocking import TTL_MS, DirectVoter, SqliteMonitor
 from sidecar.store.sqlite.connection import path_of

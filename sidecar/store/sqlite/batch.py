@@ -14,7 +14,7 @@ from bridge.journal import TERMINAL, Entry, Fence, Kind, Tip
 from bridge.lifecycle.push import DeliveryStatus
 from bridge.lifecycle.states import State
 from bridge.lifecycle.summary import SUMMARY_KINDS, HandoffSummary, fold_summary
-from sidecar.records import AppendMetadata, KeyRow, TaskView
+from sidecar.base.records import AppendMetadata, KeyRow, TaskView
 from sidecar.store.changes import Changes, JournalChange
 from sidecar.store.sealing import opened, sealed
 from sidecar.store.shared import stub_of

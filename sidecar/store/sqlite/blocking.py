@@ -20,8 +20,10 @@ from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Entry
 from bridge.lifecycle.deadletter import is_open_dead_letter
 from bridge.lifecycle.work import IDLE_STATES, PRINCIPAL
-from sidecar.errors import StoreError
-from sidecar.records import DeadlineRow, OrphanRow, RenewalResult, SessionRow, TaskView
+from sidecar.base.errors import StoreError
+from sidecar.base.records import DeadlineRow, OrphanRow, RenewalResult, SessionRow, TaskView
+from sidecar.base.util.files import check_open, on_failure
+from sidecar.base.util.host import boot_id, uptime_ms
 from sidecar.store.grouping import GroupCommit, Outcome
 from sidecar.store.sqlite import entries, retention
 from sidecar.store.sqlite.batch import RowCache
@@ -32,8 +34,6 @@ from sidecar.store.sqlite.sessions import SessionFile
 from sidecar.store.sqlite.store import StoreFiles, open_files
 from sidecar.store.sqlite.voter import Decision, apply_append
 from sidecar.store.sqlite.writer import Operation, Transactions
-from sidecar.util.files import check_open, on_failure
-from sidecar.util.host import boot_id, uptime_ms
 
 # -----------------------------------------------------------------------------------------------------------------
 # A blocking store interface for workers, in which the calling thread commits.

@@ -16,8 +16,8 @@ from sqlalchemy import Connection, Engine, create_engine, event
 from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 from sqlalchemy.pool import NullPool, QueuePool
 
-from sidecar.config.store_url import redacted
-from sidecar.errors import (
+from sidecar.base.config.store_url import redacted
+from sidecar.base.errors import (
     ConfigError,
     SidecarError,
     StoreCorrupt,
@@ -26,9 +26,9 @@ from sidecar.errors import (
     StoreReadOnly,
     StoreUnavailable,
 )
+from sidecar.base.util.files import on_failure, opened
+from sidecar.base.util.host import FileStat, open_descriptors, stat_file
 from sidecar.store import sealing
-from sidecar.util.files import on_failure, opened
-from sidecar.util.host import FileStat, open_descriptors, stat_file
 
 T = TypeVar("T")
 

@@ -21,7 +21,9 @@ from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import DBAPIError
 
 from bridge.consensus.voterid import VoterFile, resolve_identity
-from sidecar.errors import NetworkFilesystem, SchemaNewer, StoreCorrupt, StoreError, StoreUnavailable
+from sidecar.base.errors import NetworkFilesystem, SchemaNewer, StoreCorrupt, StoreError, StoreUnavailable
+from sidecar.base.util import host
+from sidecar.base.util.files import opened
 from sidecar.store.sealing import REVISION_ENDS
 from sidecar.store.sqlite import queue, shared, totals
 from sidecar.store.sqlite.connection import (
@@ -37,8 +39,6 @@ from sidecar.store.sqlite.entries import driver
 from sidecar.store.sqlite.keys import unlock, unlock_for_writing
 from sidecar.store.sqlite.operations import KEEP
 from sidecar.store.sqlite.schema import APPLICATION_ID, REVISION, create_tables
-from sidecar.util import host
-from sidecar.util.files import opened
 
 log = logging.getLogger(__name__)
 

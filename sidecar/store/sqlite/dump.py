@@ -13,8 +13,8 @@ from bridge.consensus.placement import MEMBERS
 from bridge.journal import Entry
 from bridge.jsontext import parse_stored
 from bridge.lifecycle.work import GROUP
-from sidecar.errors import ConfigError
-from sidecar.records import KeyRow, TaskView
+from sidecar.base.errors import ConfigError
+from sidecar.base.records import KeyRow, TaskView
 from sidecar.store.sealing import CLEAR_LEFT, KEY_USED, opened
 from sidecar.store.sqlite import entries
 from sidecar.store.sqlite.batch import COLUMNS, HandoffState, key_from_row, state_from_row, view_from_row

@@ -8,9 +8,9 @@ from contextlib import closing
 from pathlib import Path
 
 from bridge.consensus.placement import MEMBERS
-from sidecar.errors import StoreUnavailable
-from sidecar.failpoints import reach
-from sidecar.records import Encryption
+from sidecar.base.errors import StoreUnavailable
+from sidecar.base.failpoints import reach
+from sidecar.base.records import Encryption
 from sidecar.store.sealing import CLEAR_LEFT, ENDS, REVISION_ENDS, current_key, opened, sealed, weak_marks
 from sidecar.store.shared import STUB_BEGINS
 from sidecar.store.sqlite.connection import connect, translate_errors

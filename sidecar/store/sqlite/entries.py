@@ -15,7 +15,7 @@ from sqlalchemy import Connection
 from bridge.consensus.catchup import DEFAULT_BOUNDS, HEADER_BYTES, holds
 from bridge.consensus.quorum import VoterView
 from bridge.journal import Entry, Fence, Kind, Tip
-from sidecar.errors import StoreCorrupt
+from sidecar.base.errors import StoreCorrupt
 from sidecar.store.sealing import opened
 from sidecar.store.shared import STUB_BEGINS, read_whole
 from sidecar.store.sqlite import shared

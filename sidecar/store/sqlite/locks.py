@@ -15,9 +15,9 @@ from contextlib import suppress
 from enum import Enum
 from pathlib import Path
 
-from sidecar.ports import OnDeath
-from sidecar.util import host
-from sidecar.util.files import on_failure, opened
+from sidecar.base.ports import OnDeath
+from sidecar.base.util import host
+from sidecar.base.util.files import on_failure, opened
 
 # -----------------------------------------------------------------------------------------------------------------
 # A fair (ticket) lock that processes take before they ask SQLite for its write lock.

@@ -17,12 +17,12 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from sidecar.errors import StoreError
-from sidecar.ports import OnChange
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import OnChange
+from sidecar.base.util import host
+from sidecar.base.util.background import spawn
+from sidecar.base.util.caches import BoundedDict
 from sidecar.store.changes import Changes
-from sidecar.util import host
-from sidecar.util.background import spawn
-from sidecar.util.caches import BoundedDict
 
 # -----------------------------------------------------------------------------------------------------------------
 # The Unix datagram sockets for change notifications, kept in a directory next to the store.

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import orjson
 from sqlalchemy import Connection
 
-from sidecar.records import IdleTask, StoppedTask
+from sidecar.base.records import IdleTask, StoppedTask
 from sidecar.store.overview import FAILED, dead_letter_sql
 from sidecar.store.sqlite.batch import RowCache
 from sidecar.store.sqlite.schema import IDLING, OPEN, SEQ_BITS

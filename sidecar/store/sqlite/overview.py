@@ -15,7 +15,7 @@ from typing import Any
 import orjson
 
 from bridge.journal import Entry
-from sidecar.records import ScannedTask, SessionRow, TaskScan
+from sidecar.base.records import ScannedTask, SessionRow, TaskScan
 from sidecar.store.metering import METERED_HEAD, METERED_TAIL
 from sidecar.store.overview import (
     FAILED,

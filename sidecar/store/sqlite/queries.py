@@ -9,7 +9,7 @@ import orjson
 from sqlalchemy import select
 
 from bridge.lifecycle.work import PRINCIPAL
-from sidecar.records import Caller, ListQuery
+from sidecar.base.records import Caller, ListQuery
 from sidecar.store.sqlite.entries import driver
 from sidecar.store.sqlite.reads import Reads, task_filter
 from sidecar.store.sqlite.schema import OPEN, SEQ_BITS, handoffs, opened

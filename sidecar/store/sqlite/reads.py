@@ -18,8 +18,17 @@ from sqlalchemy.dialects import sqlite
 from bridge.consensus.quorum import VoterView
 from bridge.journal import Entry, Tip
 from bridge.lifecycle.queue import QueuePage, QueueQuery, QueueSize
-from sidecar.failpoints import reach
-from sidecar.records import REPLY_KEYS_MAX, Caller, HandoffRow, InboxRow, KeyRow, ListQuery, TaskView, ViewPage
+from sidecar.base.failpoints import reach
+from sidecar.base.records import (
+    REPLY_KEYS_MAX,
+    Caller,
+    HandoffRow,
+    InboxRow,
+    KeyRow,
+    ListQuery,
+    TaskView,
+    ViewPage,
+)
 from sidecar.store.sealing import opened
 from sidecar.store.sqlite import queue, totals
 from sidecar.store.sqlite.batch import key_from_row, state_from_row, view_from_row

@@ -18,7 +18,7 @@ from bridge.lifecycle.erasure import keeps_body
 from bridge.lifecycle.push import DeliveryStatus
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import GROUP, PRINCIPAL
-from sidecar.errors import ErasurePending
+from sidecar.base.errors import ErasurePending
 from sidecar.store.sqlite import shared
 from sidecar.store.sqlite.batch import ENTRIES, HandoffState, RowCache
 from sidecar.store.sqlite.operations import KEEP

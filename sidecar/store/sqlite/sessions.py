@@ -14,8 +14,10 @@ from pathlib import Path
 from typing import Any
 
 from bridge.consensus.lease import LEASE_MARGIN_MS, LEASE_TTL_MS, Lease, may_claim
-from sidecar.failpoints import reach
-from sidecar.records import RenewalResult, Session, SessionRow
+from sidecar.base.failpoints import reach
+from sidecar.base.records import RenewalResult, Session, SessionRow
+from sidecar.base.util.files import on_failure
+from sidecar.base.util.host import boot_id, stat_file, uptime_ms
 from sidecar.store.sqlite import wal
 from sidecar.store.sqlite.connection import (
     auxiliary_path,
@@ -29,8 +31,6 @@ from sidecar.store.sqlite.locks import DeathWatch, LockState, SessionLocks
 from sidecar.store.sqlite.notify import ChangeNotifier
 from sidecar.store.sqlite.space import with_reserve
 from sidecar.store.threads import Threads
-from sidecar.util.files import on_failure
-from sidecar.util.host import boot_id, stat_file, uptime_ms
 
 # -----------------------------------------------------------------------------------------------------------------
 # The sessions database: registrations, renewals and a boot counter per sidecar name.

@@ -18,7 +18,8 @@ from typing import Final
 from bridge.consensus.placement import MEMBERS, VOTERS_PER_HANDOFF, member_list
 from bridge.consensus.voterset import Voters
 from bridge.journal import Fence
-from sidecar.errors import ConfigError, StoreCorrupt
+from sidecar.base.errors import ConfigError, StoreCorrupt
+from sidecar.base.util.files import sync
 from sidecar.store.sealing import ENDS
 from sidecar.store.sqlite import entries
 from sidecar.store.sqlite.connection import auxiliary_path, connect, create, translate_errors
@@ -26,7 +27,6 @@ from sidecar.store.sqlite.database import FORMER_IDS, VOTER_ID, check_filesystem
 from sidecar.store.sqlite.operations import KEEP
 from sidecar.store.sqlite.schema import opened
 from sidecar.store.sqlite.store import readable_path
-from sidecar.util.files import sync
 
 RESTORED: Final = "restored"
 """The session name in a restore's fence. Also the key in the ``meta`` table that holds that fence's number until a

@@ -23,11 +23,11 @@ from enum import IntEnum
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
-from sidecar.errors import StoreFull
+from sidecar.base.errors import StoreFull
+from sidecar.base.util.files import opened
+from sidecar.base.util.host import FileStat, allocate, stat_file
 from sidecar.store.sqlite import wal
 from sidecar.store.sqlite.connection import LOG_BYTES, PART_BYTES, auxiliary_path, is_full, preallocate_wal
-from sidecar.util.files import opened
-from sidecar.util.host import FileStat, allocate, stat_file
 
 T = TypeVar("T")
 

@@ -16,9 +16,12 @@ from typing import Any, NamedTuple, Self
 from bridge.consensus.lease import LEASE_MARGIN_MS, LEASE_TTL_MS
 from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Entry
-from sidecar.errors import StoreUnavailable
-from sidecar.ports import Leases, Voter
-from sidecar.records import Encryption, IdleTask, StoppedTask
+from sidecar.base.errors import StoreUnavailable
+from sidecar.base.ports import Leases, Voter
+from sidecar.base.records import Encryption, IdleTask, StoppedTask
+from sidecar.base.util.background import awaited
+from sidecar.base.util.files import on_failure
+from sidecar.base.util.host import boot_id
 from sidecar.store.changes import Changes, TailCache, cut
 from sidecar.store.grouping import OPERATION_BYTES
 from sidecar.store.placement import SingleVoterPlacement
@@ -31,9 +34,6 @@ from sidecar.store.sqlite.sessions import SessionFile, Sessions
 from sidecar.store.sqlite.space import with_reserve
 from sidecar.store.sqlite.voter import HolderBlocks, LeaseView, LocalVoter, SqlVoter
 from sidecar.store.sqlite.writer import Writer
-from sidecar.util.background import awaited
-from sidecar.util.files import on_failure
-from sidecar.util.host import boot_id
 
 
 class SqliteStore(Reads, SingleVoterPlacement):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from sqlalchemy import Connection
 
-from sidecar.records import Caller
+from sidecar.base.records import Caller
 from sidecar.store.sqlite.schema import handoffs_failed, tasks_by_state, totals
 
 _ADD = """

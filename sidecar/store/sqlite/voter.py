@@ -26,15 +26,15 @@ from bridge.consensus.voterid import check_recipient
 from bridge.consensus.voterset import is_sole_voter
 from bridge.errors import BrokenChain
 from bridge.journal import NO_FENCE, Entry, Kind, Tip, check_link
-from sidecar.errors import StoreCorrupt, StoreUnavailable
-from sidecar.records import NO_METADATA, AppendMetadata, KeyRow, SessionCard, TaskView
+from sidecar.base.errors import StoreCorrupt, StoreUnavailable
+from sidecar.base.records import NO_METADATA, AppendMetadata, KeyRow, SessionCard, TaskView
+from sidecar.base.util.background import awaited, completed_future, failed_future
+from sidecar.base.util.caches import BoundedDict
+from sidecar.base.util.host import uptime_ms
 from sidecar.store.grouping import OPERATION_BYTES, size_of
 from sidecar.store.sqlite.batch import HandoffState, RowCache
 from sidecar.store.sqlite.reads import Reads
 from sidecar.store.sqlite.writer import Writer
-from sidecar.util.background import awaited, completed_future, failed_future
-from sidecar.util.caches import BoundedDict
-from sidecar.util.host import uptime_ms
 
 # -----------------------------------------------------------------------------------------------------------------
 # The store as a voter: claims and appends run as conditional transactions.

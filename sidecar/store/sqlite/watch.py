@@ -8,15 +8,15 @@ import sqlite3
 import time
 from collections.abc import Callable
 
-from sidecar.errors import StoreError
-from sidecar.ports import Gauge
+from sidecar.base.errors import StoreError
+from sidecar.base.ports import Gauge
+from sidecar.base.telemetry.context import LogThrottle
 from sidecar.store.sqlite import retention
 from sidecar.store.sqlite.connection import LOG_BYTES
 from sidecar.store.sqlite.entries import driver
 from sidecar.store.sqlite.space import BYTES_MAX, MIB, Usage
 from sidecar.store.sqlite.store import SqliteStore
 from sidecar.store.sqlite.wal import has_reset_bug
-from sidecar.telemetry.context import LogThrottle
 
 log = logging.getLogger(__name__)
 

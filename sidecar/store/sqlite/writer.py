@@ -13,16 +13,16 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from bridge.errors import InvariantViolation
-from sidecar.errors import StoreCorrupt, StoreError, StoreUnavailable
-from sidecar.failpoints import reach
-from sidecar.resources.limits import QUEUE_CHARGE_MAX, SLOWEST_BYTES_PER_S
+from sidecar.base.errors import StoreCorrupt, StoreError, StoreUnavailable
+from sidecar.base.failpoints import reach
+from sidecar.base.resources.limits import QUEUE_CHARGE_MAX, SLOWEST_BYTES_PER_S
+from sidecar.base.util.background import failed_future
 from sidecar.store.changes import Changes
 from sidecar.store.grouping import OPERATION_BYTES, OperationBuffer, Outcome, Queued, take_batch
 from sidecar.store.sqlite.batch import RowCache
 from sidecar.store.sqlite.connection import FileIdentityGuard, auxiliary_path, connect, is_full, translate
 from sidecar.store.sqlite.locks import TicketLock
 from sidecar.store.sqlite.space import Space, with_reserve
-from sidecar.util.background import failed_future
 
 # -----------------------------------------------------------------------------------------------------------------
 # A watchdog that fails pending writes when the writer thread hangs.

@@ -6,8 +6,8 @@ import argparse
 from functools import partial
 from typing import Any
 
+from sidecar.base.util.command_line import duration, positive, whole
 from sidecar.tools.chaos import rounds
-from sidecar.util.command_line import duration, positive, whole
 
 ABOUT = """\
 Runs a chaos test. Agents, sidecars and whole hosts are killed, stopped, drained or given a full disk on a seeded

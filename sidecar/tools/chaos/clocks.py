@@ -13,7 +13,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from sidecar.util.host import CLOCK_BOOTTIME
+from sidecar.base.util.host import CLOCK_BOOTTIME
 
 LIBRARY = "libfaketime.so.1"
 AS_A_TRY_S = 7200

@@ -7,14 +7,14 @@ import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
-from sidecar.errors import ConfigError
+from sidecar.base.errors import ConfigError
+from sidecar.base.util.command_line import print_line
 from sidecar.tools.chaos import clocks, network, report, rounds
 from sidecar.tools.chaos.arguments import KILL_EVERY_S, SECONDS
 from sidecar.tools.chaos.plan import Plan
 from sidecar.tools.chaos.rounds import Json
 from sidecar.tools.chaos.run import storm
 from sidecar.tools.chaos.topology import PAIR, PEERS, POSTGRES, SHARED, Topology
-from sidecar.util.command_line import print_line
 
 
 def carry_out(args: argparse.Namespace, arguments: Sequence[str], *, colour: bool) -> int:

@@ -19,7 +19,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from sidecar.util.command_line import (
+from sidecar.base.util.command_line import (
     BOLD,
     GREEN,
     RED,

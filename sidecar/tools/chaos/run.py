@@ -17,6 +17,7 @@ from itertools import cycle
 from pathlib import Path
 from typing import Any
 
+from sidecar.base.util.background import cancel_and_wait
 from sidecar.testing.processes import Process
 from sidecar.tools.chaos import report
 from sidecar.tools.chaos.checks.checker import BOUND_S, FINAL, damaged_tasks, find_violations
@@ -33,7 +34,6 @@ from sidecar.tools.chaos.slots import TOO_MANY
 from sidecar.tools.chaos.topology import PAIR, POSTGRES
 from sidecar.tools.chaos.upstreams import Upstreams
 from sidecar.tools.chaos.workload import RETRY_S, SharedClientState, StormClient
-from sidecar.util.background import cancel_and_wait
 
 PROGRESS_EVERY_S = 30.0
 PAGE_SIZE = 100

@@ -13,11 +13,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from sidecar.base.util.background import cancel_and_wait
 from sidecar.tools.chaos.client import INPUT_REQUIRED, GatewayClient, OperationResult
 from sidecar.tools.chaos.history import History, Json
 from sidecar.tools.chaos.plan import Plan
 from sidecar.tools.chaos.script import ENDLESS_STEPS, Script
-from sidecar.util.background import cancel_and_wait
 
 RETRY_S = 0.3
 REST_EVERY = 3

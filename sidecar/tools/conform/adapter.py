@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from bridge.journal import Entry
-from sidecar.errors import ConfigError, SidecarError
+from sidecar.base.errors import ConfigError, SidecarError
 from sidecar.store.backends import backend_for
 from sidecar.tools.conform.faults import HookedStore, Watch
 from sidecar.worker import (

@@ -9,17 +9,17 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import sidecar
-from sidecar.config.store_url import is_postgres, redacted
-from sidecar.tools.conform.actors import silence_logs
-from sidecar.tools.conform.catalog import KINDS
-from sidecar.tools.conform.runner import Verdict, run_checks
-from sidecar.util.command_line import (
+from sidecar.base.config.store_url import is_postgres, redacted
+from sidecar.base.util.command_line import (
     CommandParser,
     Parser,
     paint,
     place,
     print_line,
 )
+from sidecar.tools.conform.actors import silence_logs
+from sidecar.tools.conform.catalog import KINDS
+from sidecar.tools.conform.runner import Verdict, run_checks
 
 _ABOUT: Final = """\
 Tests a workers' store against five guarantees (G1 to G5) and 24 kinds of fault. Workers are paused before each

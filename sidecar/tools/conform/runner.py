@@ -15,9 +15,9 @@ from contextlib import AbstractContextManager, closing, contextmanager, nullcont
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
-from sidecar.config.paths import argument
-from sidecar.config.store_url import is_postgres, redacted
-from sidecar.errors import ConfigError
+from sidecar.base.config.paths import argument
+from sidecar.base.config.store_url import is_postgres, redacted
+from sidecar.base.errors import ConfigError
 from sidecar.store.backends import postgres_backend
 from sidecar.tools.conform.adapter import is_factory, opened
 from sidecar.tools.conform.catalog import KINDS

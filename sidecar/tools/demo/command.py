@@ -19,10 +19,10 @@ import httpx
 import psutil
 
 from bridge.journal import Kind
-from sidecar.errors import SidecarError
+from sidecar.base.errors import SidecarError
+from sidecar.base.util.command_line import EXIT_INTERRUPTED, print_line
 from sidecar.testing import Process, Recording, SidecarProcess, Stage, free_port, wait_for
 from sidecar.tools.demo.provider import STEPS
-from sidecar.util.command_line import EXIT_INTERRUPTED, print_line
 
 AGENT = f"{__package__}.accountant"
 KILLED_IN = 5

@@ -15,20 +15,20 @@ from bridge.forks.secrets import StandIns
 from bridge.journal import Entry, Kind, to_line
 from bridge.lifecycle.erasure import is_erased
 from sidecar import hook
-from sidecar.config import Config
-from sidecar.config.keys import KeyRing, names_ring
-from sidecar.config.secret_files import KeyFile
-from sidecar.errors import ConfigError, ExportHasSecrets, SecretUnreadable
+from sidecar.base.config import Config
+from sidecar.base.config.keys import KeyRing, names_ring
+from sidecar.base.config.secret_files import KeyFile
+from sidecar.base.errors import ConfigError, ExportHasSecrets, SecretUnreadable
+from sidecar.base.records import Json
+from sidecar.base.util.command_line import visible
 from sidecar.ops.inspect import OK, CommandOutput, JournalReader, Unreadable, export, read_journal, resolve
 from sidecar.ops.readonly import open_journals
 from sidecar.ops.verify import verify
-from sidecar.push.vault import Vault
-from sidecar.records import Json
+from sidecar.relay.push.vault import Vault
 from sidecar.store.backends import postgres_backend
 from sidecar.tools.export.for_test import HIDES_REPLY, marked, with_values
 from sidecar.tools.export.redaction import Redaction
 from sidecar.tools.regression.cases import card_path, mcp_lists, with_earlier
-from sidecar.util.command_line import visible
 
 Journals = dict[str, Sequence[Entry]]
 

@@ -12,10 +12,10 @@ from bridge.journal import CONTENT_BEGINS, Draft, Entry, Kind, chain, tip_of
 from bridge.jsontext import parse_stored, write
 from bridge.secret_names import COLUMN_WORDS
 from bridge.steps.kinds.redis import named_values
-from sidecar.config import Config
-from sidecar.records import Json
+from sidecar.base.config import Config
+from sidecar.base.records import Json
+from sidecar.base.util.secret_search import SecretSearch
 from sidecar.tools.regression.cases import DECLARATIONS, FOR_TEST
-from sidecar.util.secret_search import SecretSearch
 
 HIDES_REPLY = "hides_reply"
 """Marks an exported entry that has the reply to a Redis read only in encrypted form."""

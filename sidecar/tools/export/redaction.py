@@ -28,10 +28,10 @@ from bridge.secret_names import SECRET_STORE
 from bridge.step_kinds import StepKind, kind_of_entry
 from bridge.workspace.history import chunks_of, content_body
 from bridge.workspace.tree import from_row
-from sidecar.config.recording import ANSWER_BYTES_LIMIT
-from sidecar.util.encoding import decoded
-from sidecar.util.layers import as_bytes, as_text, edited, edited_frames, edited_stream, split_like
-from sidecar.workspace.directory import CHUNK_BYTES
+from sidecar.base.config.recording import ANSWER_BYTES_LIMIT
+from sidecar.base.util.encoding import decoded
+from sidecar.base.util.layers import as_bytes, as_text, edited, edited_frames, edited_stream, split_like
+from sidecar.host.workspace.directory import CHUNK_BYTES
 
 _KEYS = ("key", "masked_key")
 _DROPPED = (

@@ -22,12 +22,12 @@ from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import is_worker_journal
-from sidecar.config import Config
-from sidecar.errors import ConfigError
+from sidecar.base.config import Config
+from sidecar.base.errors import ConfigError
 from sidecar.ops.inspect import JournalReader, read_journal, resolve
 from sidecar.ops.readonly import open_journals
 from sidecar.ops.verify import export_lines, read_export, verify
-from sidecar.proxy.http.mcp_lists import lists_key
+from sidecar.recorder.proxy.http.mcp_lists import lists_key
 from sidecar.runtime.agent_state.cards import group_card_key
 from sidecar.runtime.agent_state.lookups import has_ended
 from sidecar.runtime.journals.views import task_identity

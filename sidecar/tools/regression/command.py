@@ -34,32 +34,32 @@ from bridge.journal import REDACTION, Draft, Entry, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
-from sidecar.config import Config, load, validate_for_run
-from sidecar.config.agent_variables import for_agent
-from sidecar.errors import AgentExited, ConfigError, SecretUnreadable
-from sidecar.launch.link import LaunchedLink
-from sidecar.main import Sidecar, serve
-from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
-from sidecar.ports import Sealer
-from sidecar.proxy.offline import OfflineRecorder
-from sidecar.records import Json
-from sidecar.runtime.execution.calls import StoredHeaders
-from sidecar.runtime.journals.credentials import HEADERS
-from sidecar.runtime.journals.journal import entries_of
-from sidecar.runtime.journals.notices import CREDENTIALS
-from sidecar.telemetry.logs import configure
-from sidecar.tools.regression import namespace
-from sidecar.tools.regression.cases import DECLARATIONS, FOR_TEST, Case, cases_of
-from sidecar.tools.regression.containment import Containment, directories_of, temporary_directories
-from sidecar.tools.regression.refusals import Refusals
-from sidecar.tools.regression.sandbox import Sandbox, stand_in_keys
-from sidecar.util.command_line import (
+from sidecar.base.config import Config, load, validate_for_run
+from sidecar.base.config.agent_variables import for_agent
+from sidecar.base.errors import AgentExited, ConfigError, SecretUnreadable
+from sidecar.base.ports import Sealer
+from sidecar.base.records import Json
+from sidecar.base.telemetry.logs import configure
+from sidecar.base.util.command_line import (
     EXIT_INTERRUPTED,
     GREEN,
     RED,
     counted,
     visible,
 )
+from sidecar.launch.link import LaunchedLink
+from sidecar.main import Sidecar, serve
+from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
+from sidecar.recorder.proxy.offline import OfflineRecorder
+from sidecar.runtime.execution.calls import StoredHeaders
+from sidecar.runtime.journals.credentials import HEADERS
+from sidecar.runtime.journals.journal import entries_of
+from sidecar.runtime.journals.notices import CREDENTIALS
+from sidecar.tools.regression import namespace
+from sidecar.tools.regression.cases import DECLARATIONS, FOR_TEST, Case, cases_of
+from sidecar.tools.regression.containment import Containment, directories_of, temporary_directories
+from sidecar.tools.regression.refusals import Refusals
+from sidecar.tools.regression.sandbox import Sandbox, stand_in_keys
 
 POLL_S = 0.02
 REFUSED = "the agent refused the test's message for its credentials"

@@ -16,13 +16,13 @@ from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.journal import Kind
 from bridge.protection import PROTECTED, Protection
 from bridge.step_kinds import StepKind, database_of, kind_of_entry, kind_of_target
-from sidecar.config import Config
-from sidecar.config.options import authority
-from sidecar.errors import ConfigError
+from sidecar.base.config import Config
+from sidecar.base.config.options import authority
+from sidecar.base.errors import ConfigError
+from sidecar.base.util.host import home
 from sidecar.tools.regression import barrier, namespace
 from sidecar.tools.regression.cases import Case
 from sidecar.tools.regression.namespace import Address, Barrier
-from sidecar.util.host import home
 
 Use = tuple[str, str]
 """A verb, and the address, path or program that it was done to."""

@@ -50,23 +50,23 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.protection import NOT_OBSERVED, Protection, remedy, repeated_uses
 from bridge.resume.bookkeeping import covers_file
 from bridge.step_kinds import StepKind, database_of
-from sidecar.config import Config
-from sidecar.config.loading import LAUNCHED_ATTEMPTS_MAX
-from sidecar.errors import ConfigError
+from sidecar.base.config import Config
+from sidecar.base.config.loading import LAUNCHED_ATTEMPTS_MAX
+from sidecar.base.errors import ConfigError
+from sidecar.base.system.processes import Process, ProcessError
+from sidecar.base.system.sockets import Ends, with_connection, with_listener
+from sidecar.base.util.command_line import EXIT_INTERRUPTED, EXIT_USAGE, GREEN, RED, counted, visible
+from sidecar.base.util.host import home
 from sidecar.hook.commands.processes import are_alive
 from sidecar.launch.link import LaunchedLink
 from sidecar.main import Sidecar
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
-from sidecar.proxy.offline import OfflineRecorder
+from sidecar.recorder.proxy.offline import OfflineRecorder
 from sidecar.runtime.journals.journal import entries_of
-from sidecar.system.processes import Process, ProcessError
-from sidecar.system.sockets import Ends, with_connection, with_listener
 from sidecar.tools.regression import command
 from sidecar.tools.regression.cases import FOR_TEST, Case, cases_of
 from sidecar.tools.regression.command import Trial
 from sidecar.tools.regression.containment import Containment, Use, files_of, servers_of, temporary_directories
-from sidecar.util.command_line import EXIT_INTERRUPTED, EXIT_USAGE, GREEN, RED, counted, visible
-from sidecar.util.host import home
 
 BAR_WIDTH = 24
 _AT_START = Point(0, Moment.BETWEEN_TURNS, 0)

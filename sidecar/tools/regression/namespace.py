@@ -24,11 +24,11 @@ from typing import NamedTuple, TypeVar
 
 import psutil
 
-from sidecar.errors import ConfigError
+from sidecar.base.errors import ConfigError
+from sidecar.base.util.background import cancel_and_wait, spawn
 from sidecar.tools.regression import barrier
 from sidecar.tools.regression.barrier import BIND, RECURSIVE, Overlay, call
 from sidecar.tools.regression.refusals import name_servers
-from sidecar.util.background import cancel_and_wait, spawn
 
 T = TypeVar("T")
 

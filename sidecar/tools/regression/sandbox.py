@@ -11,11 +11,11 @@ from contextlib import suppress
 from pathlib import Path
 
 from bridge.calls.services.apis import MODELS
-from sidecar.config.workspace import CONTEXT
-from sidecar.errors import ConfigError
-from sidecar.records import Json
+from sidecar.base.config.workspace import CONTEXT
+from sidecar.base.errors import ConfigError
+from sidecar.base.records import Json
+from sidecar.base.util.users import User
 from sidecar.tools.regression.namespace import Mount
-from sidecar.util.users import User
 
 COPIED_BYTES_MAX, COPIED_PATHS_MAX = 1 << 30, 100_000
 NO_KEY = "no-key-in-a-dhp-sidecar-test"

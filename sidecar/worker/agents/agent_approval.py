@@ -16,7 +16,7 @@ from a2a.types import Part, TaskState
 from bridge.a2a.protocol.extension import EFFECT
 from bridge.errors import NotCanonical
 from bridge.lifecycle.approval import NO_APPROVER, REQUEST_DIGITS, Question, key_of, needs_approval
-from sidecar.errors import ApprovalDenied, BadInput
+from sidecar.base.errors import ApprovalDenied, BadInput
 from sidecar.worker import validation
 from sidecar.worker.agents.durable import DurableRun
 from sidecar.worker.ledger import DONE

@@ -22,8 +22,8 @@ from bridge.lifecycle.erasure import erasure_body
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import GROUP, Work, task_of_work
 from bridge.review import resolution
-from sidecar.errors import BadInput, OrderRefused
-from sidecar.records import Json, TaskOrder, TaskView
+from sidecar.base.errors import BadInput, OrderRefused
+from sidecar.base.records import Json, TaskOrder, TaskView
 from sidecar.worker.handoffs.intents import dispatch_intent
 from sidecar.worker.storage.fences import claim_request, claimed_draft, under_next_fence
 from sidecar.worker.storage.store import Store

@@ -22,7 +22,7 @@ from bridge.lifecycle.approval import (
     question_of,
 )
 from bridge.lifecycle.work import Work, task_of_work
-from sidecar.errors import ApprovalDenied, BadInput, Held, NotNow
+from sidecar.base.errors import ApprovalDenied, BadInput, Held, NotNow
 from sidecar.worker import validation
 from sidecar.worker.handoffs.queries import unknown
 from sidecar.worker.ledger import DONE, REVOKED

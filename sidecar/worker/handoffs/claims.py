@@ -16,8 +16,8 @@ from bridge.journal import Draft, Fence, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import Work, task_of_work
-from sidecar.errors import BudgetExhausted, Ended, Held, NotNow
-from sidecar.failpoints import reach
+from sidecar.base.errors import BudgetExhausted, Ended, Held, NotNow
+from sidecar.base.failpoints import reach
 from sidecar.worker import validation
 from sidecar.worker.handoffs.approval import expire, is_reserved_for_requester
 from sidecar.worker.handoffs.context import TaskContext

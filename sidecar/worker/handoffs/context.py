@@ -16,7 +16,7 @@ from typing import Any, Self
 from bridge.journal import Draft, Kind
 from bridge.jsontext import parse, write
 from bridge.lifecycle.work import NOTHING_TO_PARSE
-from sidecar.errors import ApprovalRequired, BadInput, CapabilityDenied, Ended, ResultRejected, SidecarError
+from sidecar.base.errors import ApprovalRequired, BadInput, CapabilityDenied, Ended, ResultRejected, SidecarError
 from sidecar.worker import validation
 from sidecar.worker.handoffs.approval import Request, wait
 from sidecar.worker.handoffs.contract import problem

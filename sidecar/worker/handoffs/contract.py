@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Any
 
 from bridge.jsontext import parse, write
-from sidecar.errors import BadInput
+from sidecar.base.errors import BadInput
 
 SCHEMA_CACHE_MAX = 128
 _MESSAGE_CHARS_MAX = 300

@@ -15,7 +15,7 @@ from bridge.advice import described
 from bridge.journal import Kind
 from bridge.jsontext import parse, write
 from bridge.lifecycle.work import Work
-from sidecar.errors import BadInput, NotNow, TransportError
+from sidecar.base.errors import BadInput, NotNow, TransportError
 from sidecar.worker import validation
 from sidecar.worker.ledger import DONE, INTENDED, NOT_DONE, REVOKED, NoReceipt, Receipts, UnknownOutcome
 from sidecar.worker.storage.journal import OwnedHandoff

@@ -21,8 +21,8 @@ from bridge.lifecycle.budget import read_budget
 from bridge.lifecycle.envelope import Contract, Intent
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import dispatched_work, intent_of_work
-from sidecar.errors import BadInput, NotNow
-from sidecar.failpoints import reach
+from sidecar.base.errors import BadInput, NotNow
+from sidecar.base.failpoints import reach
 from sidecar.worker import validation
 from sidecar.worker.handoffs.contract import SCHEMA_CACHE_MAX, check_schema
 from sidecar.worker.storage.journal import row_of

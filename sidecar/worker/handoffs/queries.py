@@ -13,7 +13,7 @@ from bridge.journal import to_line
 from bridge.lifecycle.approval import question_of
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import Work, task_of_work
-from sidecar.errors import UnknownHandoff
+from sidecar.base.errors import UnknownHandoff
 from sidecar.worker import validation
 from sidecar.worker.ledger import INTENDED, Receipts
 from sidecar.worker.storage.store import Store, check_store

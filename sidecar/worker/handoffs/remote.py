@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 
 from bridge.jsontext import parse, write
-from sidecar.errors import BadInput, BudgetExhausted, Ended, Fenced, ResultRejected, StoreError, WorkError
+from sidecar.base.errors import BadInput, BudgetExhausted, Ended, Fenced, ResultRejected, StoreError, WorkError
 from sidecar.worker import validation
 from sidecar.worker.handoffs.context import AwaitAnswer, TaskContext
 from sidecar.worker.handoffs.effects import Effect

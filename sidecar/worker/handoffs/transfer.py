@@ -14,8 +14,8 @@ from bridge.errors import BridgeError
 from bridge.journal import NO_FENCE, Entry, from_line
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import Work
-from sidecar.errors import BadInput, Held, NotNow
-from sidecar.util.text_files import decoded
+from sidecar.base.errors import BadInput, Held, NotNow
+from sidecar.base.util.text_files import decoded
 from sidecar.worker import validation
 from sidecar.worker.handoffs.claims import claim_handoff
 from sidecar.worker.handoffs.context import TaskContext

@@ -22,10 +22,10 @@ import httpx
 
 from bridge.errors import MalformedJson
 from bridge.jsontext import parse_stored, write
-from sidecar.config import local_token
-from sidecar.config.options import is_loopback
-from sidecar.config.secret_files import WORKER_TOKEN, read_tokens
-from sidecar.errors import (
+from sidecar.base.config import local_token
+from sidecar.base.config.options import is_loopback
+from sidecar.base.config.secret_files import WORKER_TOKEN, read_tokens
+from sidecar.base.errors import (
     BadInput,
     BudgetExhausted,
     ConfigError,
@@ -35,8 +35,8 @@ from sidecar.errors import (
     StoreError,
     StoreUnavailable,
 )
-from sidecar.net.tls import TlsFiles, blocking_client_context
-from sidecar.util.files import check_open
+from sidecar.base.net.tls import TlsFiles, blocking_client_context
+from sidecar.base.util.files import check_open
 from sidecar.worker import validation
 from sidecar.worker.ledger import AwaitingApproval
 from sidecar.worker.storage.routes import ERROR_FIELDS, KEY_HEADER, PREFIX, ROUTES

@@ -8,7 +8,7 @@ from bridge.consensus.quorum import Append, Appended, Claim, Refused
 from bridge.journal import Draft, Fence, Kind, chain
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
-from sidecar.records import TaskView
+from sidecar.base.records import TaskView
 from sidecar.worker.storage.journal import row_after
 from sidecar.worker.storage.voter import Voter
 from sidecar.worker.validation import now_ms

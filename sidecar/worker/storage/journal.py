@@ -23,8 +23,8 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.lifecycle.summary import SUMMARY_KINDS, HandoffSummary, fold_summary
 from bridge.lifecycle.work import PRINCIPAL, Work
-from sidecar.errors import BudgetExhausted, Ended, Fenced, NotNow, SidecarError
-from sidecar.records import TaskView
+from sidecar.base.errors import BudgetExhausted, Ended, Fenced, NotNow, SidecarError
+from sidecar.base.records import TaskView
 from sidecar.worker.storage.voter import Voter
 from sidecar.worker.validation import has_passed, now_ms
 

@@ -18,8 +18,8 @@ from bridge.journal import Entry
 from bridge.lifecycle.work import Work
 from bridge.transport.envelope import envelope_of
 from bridge.transport.records import Header, Journaled, entry_record, header
-from sidecar.errors import Fenced, SidecarError
-from sidecar.transport.shipper import Envelope, NetShipper
+from sidecar.base.errors import Fenced, SidecarError
+from sidecar.worker.shipping.shipper import Envelope, NetShipper
 from sidecar.worker.storage.voter import Voter
 
 log = logging.getLogger(__name__)

@@ -21,11 +21,11 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, cast
 from bridge.errors import BridgeError
 from bridge.journal import Entry, Kind
 from bridge.lifecycle.work import Work, task_of_work
-from sidecar.config.paths import WORKER_FILE, store_location
-from sidecar.config.store_url import is_postgres, redacted
-from sidecar.errors import BadInput, ConfigError, Held, SidecarError, StoreCorrupt, UnknownHandoff
+from sidecar.base.config.paths import WORKER_FILE, store_location
+from sidecar.base.config.store_url import is_postgres, redacted
+from sidecar.base.errors import BadInput, ConfigError, Held, SidecarError, StoreCorrupt, UnknownHandoff
+from sidecar.base.util.caches import BoundedDict
 from sidecar.store.backends import backend_for
-from sidecar.util.caches import BoundedDict
 from sidecar.worker.storage.journal import OwnedHandoff
 from sidecar.worker.storage.voter import Voter
 from sidecar.worker.validation import identity, short_repr

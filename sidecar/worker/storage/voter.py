@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from sidecar.ports import BlockingVoter
+from sidecar.base.ports import BlockingVoter
 
 
 class Voter(BlockingVoter, Protocol):
-    """Stores a worker's journals. ``sidecar.ports.BlockingVoter`` describes the methods."""
+    """Stores a worker's journals. ``sidecar.base.ports.BlockingVoter`` describes the methods."""
 
 
 StoreBackend = Voter

@@ -11,10 +11,10 @@ from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Draft, Kind, tip_of
 from bridge.jsontext import write
 from bridge.lifecycle.erasure import erasure_body
+from sidecar.base.records import AppendMetadata
 from sidecar.ops import inspect
 from sidecar.ops.inspect import CommandOutput
 from sidecar.ops.readonly import open_journals
-from sidecar.records import AppendMetadata
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.support.peering import FakeLeases, grown, part
 from tests.unit.ops.journals import FIRST, SECOND, killed_and_finished, row

@@ -10,11 +10,11 @@ import pytest
 
 from bridge.consensus.lease import Evidence
 from bridge.consensus.quorum import Appended
+from sidecar.base.errors import PeerUnavailable
+from sidecar.base.records import RenewalResult, Session, SessionRow
 from sidecar.cluster.leases import ClusterSessions, LeaseTable
 from sidecar.cluster.replication.context import ReplicationContext
 from sidecar.cluster.replication.quorum import QuorumVoter
-from sidecar.errors import PeerUnavailable
-from sidecar.records import RenewalResult, Session, SessionRow
 from tests.contract.support.cluster import TASK, Candidate, Cluster, Wire
 from tests.contract.support.sessions import session_row
 

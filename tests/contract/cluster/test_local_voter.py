@@ -10,7 +10,7 @@ from bridge.consensus.quorum import Append, Appended, Claim, Refusal, Refused
 from bridge.consensus.session import Renewal
 from bridge.errors import BrokenChain, InvariantViolation
 from bridge.journal import Fence, genesis, tip_of
-from sidecar.records import SessionCard
+from sidecar.base.records import SessionCard
 from sidecar.store.sqlite.store import SqliteStore
 from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.support.journals import events

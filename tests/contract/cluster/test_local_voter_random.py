@@ -19,7 +19,7 @@ from bridge.journal import TERMINAL, Draft, Entry, Fence, Kind, tip_of
 from bridge.lifecycle.push import DeliveryStatus
 from bridge.lifecycle.states import TRANSITIONS
 from bridge.lifecycle.summary import HandoffSummary, fold_summary
-from sidecar.records import NO_METADATA, AppendMetadata
+from sidecar.base.records import NO_METADATA, AppendMetadata
 from sidecar.store.sqlite.store import SqliteStore
 from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.support.journals import view_of

@@ -10,10 +10,10 @@ import pytest
 from bridge.consensus import fences
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refusal, Refused
 from bridge.journal import Draft, Fence, Kind, chain, tip_of
+from sidecar.base.errors import StoreError, StoreUnavailable
+from sidecar.base.util.host import uptime_ms
 from sidecar.cluster.replication.progress import FENCED_MS
-from sidecar.errors import StoreError, StoreUnavailable
 from sidecar.testing.processes import wait_for
-from sidecar.util.host import uptime_ms
 from tests.contract.support.cluster import TASK, Candidate, Cluster
 from tests.contract.support.journals import BODY
 

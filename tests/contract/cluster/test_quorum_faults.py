@@ -6,7 +6,7 @@ import asyncio
 
 from bridge.consensus.quorum import Appended, Refused
 from bridge.journal import Kind, verify
-from sidecar.errors import StoreError
+from sidecar.base.errors import StoreError
 from tests.contract.support.cluster import TASK, Candidate, Cluster
 
 

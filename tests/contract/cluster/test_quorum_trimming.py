@@ -8,7 +8,7 @@ import json
 import pytest
 
 from bridge.journal import Kind
-from sidecar.errors import StoreUnavailable
+from sidecar.base.errors import StoreUnavailable
 from tests.contract.support.cluster import TASK
 
 CALL = json.dumps({"answer": "x" * 100_000}).encode()

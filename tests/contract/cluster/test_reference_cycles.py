@@ -12,9 +12,9 @@ from typing import Any, cast
 import pytest
 
 from bridge.journal import Entry, Kind
+from sidecar.base.errors import PeerUnavailable
 from sidecar.cluster.reads.subscriptions import VoterTails
 from sidecar.cluster.rpc.client import PendingCalls
-from sidecar.errors import PeerUnavailable
 from tests.contract.cluster.test_quorum import until
 from tests.contract.support.cluster import TASK, Cluster
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.ports import Store
+from sidecar.base.ports import Store
 from sidecar.store.backends import backend_for
 
 Opener = Callable[..., Awaitable[Store]]

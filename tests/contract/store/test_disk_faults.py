@@ -15,13 +15,13 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from bridge.consensus.quorum import Append, Appended, Claim, Refused
 from bridge.journal import Entry, Fence, Kind, verify
-from sidecar.errors import (
+from sidecar.base.errors import (
     StoreError,
     StoreFull,
     StoreReadOnly,
     StoreUnavailable,
 )
-from sidecar.records import Caller, ListQuery
+from sidecar.base.records import Caller, ListQuery
 from sidecar.store import grouping
 from sidecar.store.sqlite import database, writer
 from sidecar.store.sqlite.connection import connect, translate

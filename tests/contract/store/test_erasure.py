@@ -12,7 +12,7 @@ from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Draft, Fence, Kind, tip_of
 from bridge.jsontext import write
 from bridge.lifecycle.erasure import erased_by, erasure_body
-from sidecar.errors import ErasurePending
+from sidecar.base.errors import ErasurePending
 from sidecar.store.sqlite.store import SqliteStore
 from sidecar.store.sqlite.watch import DiskWatch
 from sidecar.testing import wait_for

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from bridge.consensus.quorum import Append, Appended
-from sidecar.errors import StoreUnavailable
+from sidecar.base.errors import StoreUnavailable
 from sidecar.store import grouping
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.support.journals import beginning, events, fence, following

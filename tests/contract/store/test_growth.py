@@ -17,7 +17,7 @@ from pathlib import Path
 from sqlalchemy import Connection
 
 from bridge.journal import Fence
-from sidecar.records import Caller, ListQuery, TaskView
+from sidecar.base.records import Caller, ListQuery, TaskView
 from sidecar.store.sqlite.backend import SqliteBackend
 from sidecar.store.sqlite.entries import driver
 from sidecar.store.sqlite.reads import READERS

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.errors import StoreUnavailable
+from sidecar.base.errors import StoreUnavailable
 from sidecar.store.sqlite.database import prepare
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.support.journals import beginning, fence

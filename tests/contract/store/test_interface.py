@@ -1,4 +1,4 @@
-"""The contract of a storage backend, checked only through the protocols in ``sidecar.ports``.
+"""The contract of a storage backend, checked only through the protocols in ``sidecar.base.ports``.
 
 To test another backend, add its scheme to the ``store_url`` fixture. Tests of SQLite's own mechanisms (files,
 locks, query plans) are in the other modules.
@@ -17,9 +17,9 @@ from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refusal, R
 from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Draft, Fence, Kind, genesis, verify
 from bridge.lifecycle.work import PRINCIPAL
-from sidecar.errors import ConfigError, StoreUnavailable
-from sidecar.ports import BlockingStore, Store, StoreInspector
-from sidecar.records import Caller, DeadlineRow, KeyRow, ListQuery, OrphanRow, RenewalResult, TaskView
+from sidecar.base.errors import ConfigError, StoreUnavailable
+from sidecar.base.ports import BlockingStore, Store, StoreInspector
+from sidecar.base.records import Caller, DeadlineRow, KeyRow, ListQuery, OrphanRow, RenewalResult, TaskView
 from sidecar.store.backends import backend_for
 from tests.contract.store.conftest import Opener
 from tests.contract.support.journals import after, at, beginning, events, following, view_of

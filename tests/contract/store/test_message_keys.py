@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bridge.journal import Fence
-from sidecar.records import KeyRow
+from sidecar.base.records import KeyRow
 from sidecar.store.sqlite.reads import KEYS_MAX
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.support.journals import beginning

@@ -8,8 +8,8 @@ from contextlib import closing
 
 import pytest
 
+from sidecar.base.errors import StoreError
 from sidecar.cli import main
-from sidecar.errors import StoreError
 from sidecar.store.backends import postgres_backend
 from sidecar.testing.postgres import query
 from sidecar.worker import Store, claim, dispatch, resume, status

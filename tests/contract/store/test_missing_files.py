@@ -13,8 +13,8 @@ import pytest
 from bridge.consensus.lease import Evidence
 from bridge.consensus.quorum import Appended, Claim, Refused
 from bridge.journal import Fence
-from sidecar.errors import StoreError
-from sidecar.records import RenewalResult, Session
+from sidecar.base.errors import StoreError
+from sidecar.base.records import RenewalResult, Session
 from sidecar.store.sqlite.sessions import SessionFile
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.support.journals import beginning, view_of

@@ -14,7 +14,7 @@ import pytest
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 
-from sidecar.errors import (
+from sidecar.base.errors import (
     StoreCorrupt,
 )
 from sidecar.store.sqlite.backend import SqliteBackend

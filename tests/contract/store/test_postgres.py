@@ -14,9 +14,9 @@ import pytest
 
 from bridge.consensus.quorum import Appended, Claim, Granted, Refusal
 from bridge.journal import Draft, Fence, Kind, verify
-from sidecar.config.store_url import PostgresUrl
-from sidecar.errors import ConfigError, StoreError, StoreRewound, StoreUnavailable
-from sidecar.records import Caller, KeyRow, ListQuery
+from sidecar.base.config.store_url import PostgresUrl
+from sidecar.base.errors import ConfigError, StoreError, StoreRewound, StoreUnavailable
+from sidecar.base.records import Caller, KeyRow, ListQuery
 from sidecar.store.backends import backend_for, postgres_backend
 from sidecar.store.postgres import commits, connection
 from sidecar.store.postgres.maintenance import Maintenance

@@ -8,8 +8,8 @@ import pytest
 
 from bridge.consensus.quorum import Claim, Refused
 from bridge.journal import Fence
-from sidecar.errors import StoreCorrupt
-from sidecar.records import KeyRow
+from sidecar.base.errors import StoreCorrupt
+from sidecar.base.records import KeyRow
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.support.journals import beginning, events, following, view_of
 

@@ -11,7 +11,7 @@ import pytest
 from bridge.consensus.lease import Evidence
 from bridge.consensus.quorum import Claim, Refused
 from bridge.journal import Fence
-from sidecar.records import RenewalResult
+from sidecar.base.records import RenewalResult
 from sidecar.store.sqlite import connection
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.support.journals import beginning

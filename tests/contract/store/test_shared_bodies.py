@@ -14,7 +14,7 @@ from bridge.consensus.quorum import Append, Appended
 from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Draft, Fence, Kind, verify
 from bridge.workspace.history import content_body
-from sidecar.ports import Store
+from sidecar.base.ports import Store
 from sidecar.store.backends import backend_for
 from sidecar.store.sealing import opened
 from sidecar.testing.postgres import query

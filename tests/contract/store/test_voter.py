@@ -7,7 +7,7 @@ import pytest
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refusal, Refused
 from bridge.errors import InvariantViolation
 from bridge.journal import Fence, verify
-from sidecar.ports import Voter
+from sidecar.base.ports import Voter
 from tests.contract.support.journals import beginning, events, following
 
 A, B = Fence(1, "aa"), Fence(2, "bb")

@@ -14,11 +14,11 @@ import pytest
 
 from bridge.consensus.quorum import Append, Appended
 from bridge.journal import Fence
+from sidecar.base.util import host
+from sidecar.base.util.host import stat_file
 from sidecar.store.backends import backend_for
 from sidecar.store.sqlite.connection import LOG_BYTES, PART_BYTES, file_identity
 from sidecar.store.sqlite.store import SqliteStore
-from sidecar.util import host
-from sidecar.util.host import stat_file
 from tests.contract.support.journals import beginning, bodies, events, following
 
 A = Fence(1, "aa")

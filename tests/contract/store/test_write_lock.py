@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from sidecar.base.util import host
 from sidecar.store.sqlite import locks
 from sidecar.store.sqlite.locks import RECHECK_S, STALL_TIMEOUT_S, TicketLock
-from sidecar.util import host
 
 HOLDER = """
 import sys; from pathlib import Path; from sidecar.store.sqlite.locks import TicketLock

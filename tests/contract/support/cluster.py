@@ -13,14 +13,14 @@ from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refused
 from bridge.consensus.session import Renewal
 from bridge.consensus.voterset import Voters
 from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain, genesis, tip_of
+from sidecar.base.errors import PeerUnavailable, StoreError
+from sidecar.base.records import NO_METADATA, AppendMetadata, SessionCard
+from sidecar.base.util.host import uptime_ms
 from sidecar.cluster.replication.context import ReplicationContext
 from sidecar.cluster.replication.quorum import QuorumVoter
-from sidecar.errors import PeerUnavailable, StoreError
-from sidecar.records import NO_METADATA, AppendMetadata, SessionCard
 from sidecar.store.sqlite.store import SqliteStore
 from sidecar.store.sqlite.voter import LeaseView as Hearing
 from sidecar.store.sqlite.voter import LocalVoter
-from sidecar.util.host import uptime_ms
 from tests.contract.support.journals import BODY, view_of
 from tests.contract.support.peering import FakeLeases
 

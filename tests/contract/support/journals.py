@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from bridge.consensus.quorum import Append
 from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain, genesis, tip_of
-from sidecar.records import TaskView
+from sidecar.base.records import TaskView
 
 BODY = b'{"agent":"a","event":{"artifactUpdate":{"taskId":"t","artifact":{"parts":[{"text":"hello"}]}}}}'
 

@@ -17,8 +17,8 @@ from bridge.consensus.quorum import (
     decide_dispatch,
 )
 from bridge.journal import Entry, Kind
-from sidecar.records import KeyRow, TaskView
-from sidecar.util.host import uptime_ms
+from sidecar.base.records import KeyRow, TaskView
+from sidecar.base.util.host import uptime_ms
 
 
 class MemoryVoter:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from bridge.consensus.quorum import Append, Appended
 from bridge.consensus.session import Renewal
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
-from sidecar.records import SessionCard
+from sidecar.base.records import SessionCard
 from sidecar.store.sqlite.voter import LocalVoter
 from tests.contract.support.journals import events
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from sidecar.ports import Leases
-from sidecar.records import SessionRow
+from sidecar.base.ports import Leases
+from sidecar.base.records import SessionRow
 
 
 async def session_row(sessions: Leases, session: str) -> SessionRow | None:

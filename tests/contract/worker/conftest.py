@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.config.paths import WORKER_FILE
+from sidecar.base.config.paths import WORKER_FILE
 from sidecar.worker import Store, TaskContext, Voter, claim, dispatch
 from tests.contract.worker.support.memory import MemoryVoter, SharedState
 from tests.contract.worker.support.remote import served, sidecars

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from sidecar.base.config.paths import WORKER_FILE
 from sidecar.cli import main
-from sidecar.config.paths import WORKER_FILE
 from sidecar.worker import (
     Store,
     UnknownOutcome,

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from bridge.lifecycle.work import Work, task_of_work
-from sidecar.errors import OrderRefused
-from sidecar.records import TaskOrder
+from sidecar.base.errors import OrderRefused
+from sidecar.base.records import TaskOrder
 from sidecar.worker import (
     NOT_DONE,
     BudgetExhausted,

@@ -19,7 +19,7 @@ from bridge.consensus.quorum import Append, Claim, Refused
 from bridge.journal import Draft, Fence, Kind, chain, tip_of
 from bridge.jsontext import write
 from bridge.lifecycle.work import task_of_work
-from sidecar.records import TaskOrder
+from sidecar.base.records import TaskOrder
 from sidecar.worker import (
     NOT_DONE,
     BadInput,

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from sidecar.base.errors import StoreCorrupt, StoreUnavailable
 from sidecar.cli import main
-from sidecar.errors import StoreCorrupt, StoreUnavailable
 from sidecar.store.sqlite.blocking import DirectVoter
 from sidecar.worker import Store, claim, dispatch, last_checkpoint, status
 

@@ -17,7 +17,7 @@ from schemathesis.specs.openapi.checks import (
     status_code_conformance,
 )
 
-from sidecar.errors import StoreError
+from sidecar.base.errors import StoreError
 from sidecar.worker import BadInput, Store, claim, dispatch, status
 from sidecar.worker.storage.client import _base
 from sidecar.worker.storage.routes import ROUTES
@@ -115,7 +115,7 @@ def test_a_repeat_is_applied_once_whichever_server_gets_it(apis):
 
 
 def test_a_claim_outlives_its_server_and_is_reserved_meanwhile(tmp_path, monkeypatch):
-    monkeypatch.setattr("sidecar.api.http.GRACE_S", 3600)
+    monkeypatch.setattr("sidecar.worker.api.http.GRACE_S", 3600)
     with served(str(tmp_path)) as url, (first := Api(url)).http:
         handoff, fence = first.claimed()
     with served(str(tmp_path)) as url, (api := Api(url)).http:

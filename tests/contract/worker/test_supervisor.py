@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from sidecar.config.paths import WORKER_FILE
+from sidecar.base.config.paths import WORKER_FILE
 from sidecar.store.sqlite.blocking import SqliteMonitor
-from sidecar.supervisor.starter import WorkerLauncher
-from sidecar.supervisor.watch import OrphanMonitor
 from sidecar.worker import Store, claim, dispatch, recover, status
+from sidecar.worker.supervisor.starter import WorkerLauncher
+from sidecar.worker.supervisor.watch import OrphanMonitor
 
 Json = dict[str, Any]
 Look = Callable[[], list[Json]]

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from bridge.lifecycle.work import task_of_work
-from sidecar.errors import StoreCorrupt
+from sidecar.base.errors import StoreCorrupt
 from sidecar.worker import Held, Store, StoreError, UnknownOutcome, claim, dispatch, status
 from tests.contract.worker.support.memory import MemoryVoter, SharedState
 from tests.contract.worker.test_admin_commands import Operator

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from sidecar.errors import StoreError, UnknownHandoff, WorkError
+from sidecar.base.errors import StoreError, UnknownHandoff, WorkError
 from sidecar.worker import (
     ApprovalDenied,
     BudgetExhausted,

@@ -12,14 +12,14 @@ import pytest
 from msgspec.msgpack import encode
 
 from bridge.consensus.quorum import Claim
+from sidecar.base.errors import PeerUnavailable
+from sidecar.base.telemetry.metrics import Metrics
 from sidecar.cluster.rpc import server as port_module
 from sidecar.cluster.rpc.client import PATH
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.transport import framing, handshake
 from sidecar.cluster.transport.channel import Hello, hello_bytes
 from sidecar.cluster.transport.handshake import HandshakeConfig, client_handshake
-from sidecar.errors import PeerUnavailable
-from sidecar.telemetry.metrics import Metrics
 from tests.hosts.support.rpc_endpoint import (
     FENCE,
     SECRET,
@@ -147,7 +147,7 @@ async def test_unauthenticated_connections_cannot_crowd_out_a_peer(
     monkeypatch: pytest.MonkeyPatch, upgraded: bool
 ) -> None:
     monkeypatch.setattr(port_module, "UNAUTHENTICATED_MAX", 4)
-    monkeypatch.setattr("sidecar.net.acceptor.GRACE_S", 0)
+    monkeypatch.setattr("sidecar.base.net.acceptor.GRACE_S", 0)
     monkeypatch.setattr(port_module, "WITHIN_S", 600)
     monkeypatch.setattr(handshake, "WITHIN_S", 600)
     async with port() as end, link(end.url) as earlier, aiohttp.ClientSession() as session:

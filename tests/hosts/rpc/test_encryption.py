@@ -12,10 +12,10 @@ from operator import xor
 
 import pytest
 
+from sidecar.base.config import Config
+from sidecar.base.config.tls import TlsOptions
+from sidecar.base.net.certs import Authority
 from sidecar.cluster.transport.tls import PeerTls
-from sidecar.config import Config
-from sidecar.config.tls import TlsOptions
-from sidecar.net.certs import Authority
 from tests.hosts.support.cluster import LEASE, alive, completed
 from tests.hosts.support.faulty_links import BadLine
 from tests.hosts.support.release import server_of

@@ -9,11 +9,11 @@ from contextlib import asynccontextmanager
 import aiohttp
 import pytest
 
+from sidecar.base.errors import PeerUnavailable
 from sidecar.cluster.rpc.client import PATH
 from sidecar.cluster.transport import framing
 from sidecar.cluster.transport.channel import REFUSED, Channel, Rejection, Sealer
 from sidecar.cluster.transport.handshake import client_handshake
-from sidecar.errors import PeerUnavailable
 from tests.hosts.support.faulty_links import BadLine
 from tests.hosts.support.rpc_endpoint import TASK, End, append, entries, link, port, side, until
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from bridge.consensus.session import Renewal
+from sidecar.base.errors import PeerUnavailable
+from sidecar.base.records import AppendMetadata, SessionCard
 from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.errors import PeerUnavailable
-from sidecar.records import AppendMetadata, SessionCard
 from tests.hosts.support.faulty_links import BadLine
 from tests.hosts.support.rpc_endpoint import append, entries, link, port, process, until
 

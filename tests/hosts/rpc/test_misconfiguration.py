@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from bridge.consensus.placement import MEMBERS
+from sidecar.base.errors import PeerUnavailable
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.transport.handshake import HandshakeConfig
-from sidecar.errors import PeerUnavailable
 from tests.hosts.membership.test_cluster_show import gauges, report
 from tests.hosts.membership.test_logs import address
 from tests.hosts.support.cluster import cluster, journal, lose_disk, verify

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from bridge.consensus.session import Renewal
+from sidecar.base.errors import PeerUnavailable
+from sidecar.base.records import AppendMetadata, SessionCard
 from sidecar.cluster.rpc import client, methods
 from sidecar.cluster.rpc.stub import PeerLink
-from sidecar.errors import PeerUnavailable
-from sidecar.records import AppendMetadata, SessionCard
 from tests.hosts.support.rpc_endpoint import append, entries, link, port, until
 
 LIFE, CARD = Renewal("north", 1, "b" * 32), SessionCard("north", "b" * 32, 1)

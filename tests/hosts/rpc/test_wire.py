@@ -7,7 +7,7 @@ import asyncio
 from bridge.consensus.quorum import Appended, Claim, Granted
 from bridge.consensus.session import Renewal
 from bridge.journal import Tip, genesis, tip_of
-from sidecar.records import AppendMetadata, Caller, KeyRow, ListQuery, SessionCard, TaskView
+from sidecar.base.records import AppendMetadata, Caller, KeyRow, ListQuery, SessionCard, TaskView
 from tests.hosts.support.faulty_links import BadLine
 from tests.hosts.support.rpc_endpoint import (
     AT_WORK,

@@ -18,15 +18,24 @@ import uvloop
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refusal, Refused, VoterView
 from bridge.consensus.session import Renewal
 from bridge.journal import NO_FENCE, Draft, Entry, Fence, Kind, Tip, chain, genesis
+from sidecar.base.net.server import bind
+from sidecar.base.records import (
+    AppendMetadata,
+    Caller,
+    HandoffRow,
+    KeyRow,
+    ListQuery,
+    SessionCard,
+    TaskView,
+    ViewPage,
+)
+from sidecar.base.telemetry.metrics import Metrics
 from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc.messages import ReportedSession, TaskCount, TaskPosition, TaskQuery, TaskStart
 from sidecar.cluster.rpc.server import Handlers, PeerServer
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.transport.channel import Identity
 from sidecar.cluster.transport.handshake import HandshakeConfig, Peer
-from sidecar.net.server import bind
-from sidecar.records import AppendMetadata, Caller, HandoffRow, KeyRow, ListQuery, SessionCard, TaskView, ViewPage
-from sidecar.telemetry.metrics import Metrics
 
 SECRET = b"the secret of this cluster"
 TASK = "0b54c6b8-8f4a-8a5e-9f53-2f1d1c0b7a11"

@@ -7,7 +7,7 @@ import pytest
 from bridge.a2a.task.journal_fold import refold
 from bridge.consensus.quorum import Appended
 from bridge.journal import Draft, Kind, chain, genesis
-from sidecar.records import AppendMetadata, Caller
+from sidecar.base.records import AppendMetadata, Caller
 from sidecar.runtime.journals.views import row_of
 from tests.chaos.written import CONTEXT, Journal
 from tests.hosts.membership.test_join import joined_gateway

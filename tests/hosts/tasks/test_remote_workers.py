@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from sidecar.errors import StoreError
+from sidecar.base.errors import StoreError
 from sidecar.worker import (
     Fenced,
     Store,

@@ -15,9 +15,9 @@ from a2a.server.routes import create_agent_card_routes, create_jsonrpc_routes, c
 from a2a.server.tasks import InMemoryTaskStore
 from starlette.applications import Starlette
 
-from sidecar.agent import HttpAgentLink
-from sidecar.agent.address import SUPPORTED_INTERFACES
-from sidecar.ports import EndKind
+from sidecar.base.ports import EndKind
+from sidecar.relay.agent import HttpAgentLink
+from sidecar.relay.agent.address import SUPPORTED_INTERFACES
 from tests.integration.support.agent_card import REST_PATH, RPC_PATH, card_of
 from tests.integration.support.agent_link import drain, until
 from tests.integration.support.agents import KINDS

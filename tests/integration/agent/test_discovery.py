@@ -10,8 +10,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from bridge.a2a.cards.source import split
-from sidecar.agent import AgentSettings, HttpAgentLink
-from sidecar.ports import EndKind, Probe
+from sidecar.base.ports import EndKind, Probe
+from sidecar.relay.agent import AgentSettings, HttpAgentLink
 from tests.integration.support.agent_link import PARAMS, drain
 from tests.integration.support.labelled_agent import (
     REST_03,

@@ -20,10 +20,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import NameOID
 from google.protobuf.json_format import ParseDict
 
-from sidecar.agent.address import AgentAddress, read_card
-from sidecar.agent.client import AgentHttpClient, AgentSettings
-from sidecar.agent.grpc_binding import GrpcBinding
-from sidecar.ports import EndKind, RunEnd
+from sidecar.base.ports import EndKind, RunEnd
+from sidecar.relay.agent.address import AgentAddress, read_card
+from sidecar.relay.agent.client import AgentHttpClient, AgentSettings
+from sidecar.relay.agent.grpc_binding import GrpcBinding
 from sidecar.testing import free_port
 
 Method = Callable[[Any, Any], Awaitable[Any]]

@@ -6,7 +6,7 @@ import asyncio
 
 import orjson
 
-from sidecar.agent import ProxiedResponse
+from sidecar.relay.agent import ProxiedResponse
 from tests.integration.support.agent_link import Linked
 from tests.integration.support.raw_agent import Exchange
 

@@ -8,9 +8,9 @@ from dataclasses import replace
 
 import pytest
 
-from sidecar.agent import AgentSettings
-from sidecar.ports import EndKind
-from sidecar.records import Json
+from sidecar.base.ports import EndKind
+from sidecar.base.records import Json
+from sidecar.relay.agent import AgentSettings
 from tests.integration.support.agent_link import PARAMS, Linked, drain
 from tests.integration.support.raw_agent import Exchange
 from tests.integration.support.raw_scripts import WORKING
@@ -80,7 +80,7 @@ async def test_a_hidden_agent_that_never_shows_a_task_gets_one_more_run(monkeypa
         error = {"code": -32001, "message": "gone"} if exchange.rpc["method"] == "GetTask" else None
         await exchange.answer(exchange.frame(WORKING, error))
 
-    monkeypatch.setattr("sidecar.agent.link.listener_ids", lambda *_: frozenset())
+    monkeypatch.setattr("sidecar.relay.agent.link.listener_ids", lambda *_: frozenset())
     async with Linked(script, FAST, streaming=False) as (link, _):
         for kind in (EndKind.BROKEN, EndKind.RPC_FAILURE):
             await drain(run := await link.start(PARAMS, {}))

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from sidecar.ports import AgentRun
-from sidecar.records import Json
+from sidecar.base.ports import AgentRun
+from sidecar.base.records import Json
 
 pytestmark = pytest.mark.chaos
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from sidecar.agent import AgentSettings
+from sidecar.relay.agent import AgentSettings
 from tests.integration.support import raw_scripts as scripts
 from tests.integration.support.agent_link import HELLO, PARAMS, Linked, drain
 from tests.integration.support.raw_agent import Exchange

@@ -8,7 +8,7 @@ import socket
 
 import pytest
 
-from sidecar.agent import AgentSettings, HttpAgentLink
+from sidecar.relay.agent import AgentSettings, HttpAgentLink
 from tests.integration.support.agents import free_port
 from tests.integration.support.raw_agent import Exchange, RawAgent, unreachable
 from tests.integration.support.raw_scripts import good

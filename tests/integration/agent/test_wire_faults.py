@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from sidecar.agent import AgentSettings
-from sidecar.errors import AgentError
-from sidecar.ports import EndKind
+from sidecar.base.errors import AgentError
+from sidecar.base.ports import EndKind
+from sidecar.relay.agent import AgentSettings
 from tests.integration.support.agent_link import PARAMS, Linked, drain
 from tests.integration.support.raw_agent import Exchange
 

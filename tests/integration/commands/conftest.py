@@ -17,7 +17,7 @@ import psutil
 import pytest
 
 from bridge.lifecycle.handoff import Handoff
-from sidecar.agent_side.shells import privileged_program
+from sidecar.host.agent_side.shells import privileged_program
 from sidecar.launch.keeper import Keeper
 from sidecar.testing.processes import wait_for
 from tests.integration.launch.conftest import Attached, Launched, running

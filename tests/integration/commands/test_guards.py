@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from sidecar import worker
-from sidecar.agent_side.shells import interpreter
-from sidecar.util import host
+from sidecar.base.util import host
+from sidecar.host.agent_side.shells import interpreter
 from tests.integration.commands.conftest import HERE
 from tests.integration.support.users import NOBODY, needs_curl, needs_nobody
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.net.certs import write_files
-from sidecar.proxy.outbound import trust
+from sidecar.base.net.certs import write_files
+from sidecar.recorder.proxy.outbound import trust
 from tests.integration.commands.conftest import NODE, PYTHON
 from tests.integration.proxy.test_every_host import CompanyProxy, Tool
 from tests.integration.support.origin import origin
@@ -16,7 +16,7 @@ from tests.matrix import matrix
 FAULTS = """
 import errno, os, ssl, sys
 from sidecar import cli
-from sidecar.proxy.outbound.dialer import Dialer
+from sidecar.recorder.proxy.outbound.dialer import Dialer
 
 switch, handshake = sys.argv[1], Dialer.handshake
 

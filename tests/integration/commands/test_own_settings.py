@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sidecar.net.certs import write_files
+from sidecar.base.net.certs import write_files
 from sidecar.testing.processes import wait_for
 from tests.integration.commands.conftest import NODE, PYTHON
 from tests.integration.commands.test_unrecorded import addresses

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from sidecar.proxy.commands.session import TRACED_CALLS
+from sidecar.recorder.proxy.commands.session import TRACED_CALLS
 from sidecar.testing.processes import free_port, wait_for
 from tests.integration.commands.test_killed_coding_agents import program
 from tests.integration.commands.test_leftovers import server

@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from sidecar.net.certs import Authority
+from sidecar.base.net.certs import Authority
 from tests.integration.commands.conftest import NODE, PYTHON
 from tests.integration.support.puppet import command
 

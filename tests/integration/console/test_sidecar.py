@@ -14,10 +14,10 @@ import pytest
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.work import task_of_work
 from sidecar import worker
-from sidecar.config import load
-from sidecar.errors import OrderRefused
+from sidecar.base.config import load
+from sidecar.base.errors import OrderRefused
+from sidecar.base.records import TaskOrder
 from sidecar.ops.web.command import forward
-from sidecar.records import TaskOrder
 from tests.integration.support import commands
 from tests.integration.support.console import Visitor, words
 from tests.integration.support.puppet import DROPPED, Upstream, command, puppet_behind_sidecar

@@ -12,11 +12,11 @@ import pytest
 
 from bridge.lifecycle.work import task_of_work
 from sidecar import worker
-from sidecar.config import load
-from sidecar.errors import OrderRefused
+from sidecar.base.config import load
+from sidecar.base.errors import OrderRefused
+from sidecar.base.records import TaskOrder
 from sidecar.ops.operators import Operators
 from sidecar.ops.web.mount import ConsoleDeps, LazyConsole
-from sidecar.records import TaskOrder
 from sidecar.store.backends import backend_for
 from sidecar.worker.handoffs.admin import carry_out, carry_out_at
 from tests.integration.support.console import HOSTILE, Visitor, dead_letter, words

@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 
-from sidecar.agent_side.files import change_counter
+from sidecar.host.agent_side.files import change_counter
 from tests.integration.databases.conftest import HERE
 from tests.integration.local.conftest import AGENT
 from tests.matrix import matrix

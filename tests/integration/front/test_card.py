@@ -7,7 +7,7 @@ import json
 import httpx
 import pytest
 
-from sidecar.front.signing import SignaturePolicy
+from sidecar.relay.front.signing import SignaturePolicy
 from tests.unit.front.serving import SEND, V1, FakeAgent, agent_card, post, serving
 
 

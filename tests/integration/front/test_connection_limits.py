@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from sidecar.front.asgi import Receive, Send, respond
-from sidecar.net import server
-from sidecar.net.bodies import read_body
+from sidecar.base.net import server
+from sidecar.base.net.bodies import read_body
+from sidecar.relay.front.asgi import Receive, Send, respond
 
 
 async def app(scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:

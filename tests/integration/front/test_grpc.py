@@ -14,8 +14,8 @@ from google.protobuf.json_format import MessageToDict
 from grpc import StatusCode
 
 from bridge.a2a.protocol.dialect import OPERATIONS
-from sidecar.front.bindings.grpc.messages import PARTS_MAX, SERVICE
-from sidecar.records import SendCall
+from sidecar.base.records import SendCall
+from sidecar.relay.front.bindings.grpc.messages import PARTS_MAX, SERVICE
 from tests.integration.support.grpc_client import GrpcClient
 from tests.unit.front.fake_tasks import FakeTask, FakeTasks, text_artifact
 from tests.unit.front.serving import MESSAGE, FakeAgent, Served, agent_card, post, rpc, serving, with_grpc

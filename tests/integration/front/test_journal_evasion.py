@@ -8,8 +8,8 @@ from typing import Any
 import httpx
 import pytest
 
-from sidecar.front import card as front_card
-from sidecar.front.asgi import Receive, Scope, Send
+from sidecar.relay.front import card as front_card
+from sidecar.relay.front.asgi import Receive, Scope, Send
 from tests.unit.front.serving import SEND, V1, FakeAgent, agent_card, post, rpc, serving, until
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import httpx
 
-from sidecar.errors import StoreFull
+from sidecar.base.errors import StoreFull
 from tests.unit.front.fake_tasks import FakeTasks, text_artifact
 from tests.unit.front.serving import SEND, STREAM, V1, post, rpc, serving, until
 

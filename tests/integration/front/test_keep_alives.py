@@ -8,8 +8,8 @@ import pytest
 from a2a.types import a2a_pb2 as pb
 from a2a.utils import errors as sdk_errors
 
-from sidecar.errors import RpcError
-from sidecar.records import SendCall
+from sidecar.base.errors import RpcError
+from sidecar.base.records import SendCall
 from tests.integration.support.front_clients import ClientOf, message
 from tests.matrix import matrix
 from tests.unit.front.fake_tasks import FakeTask, FakeTasks, text_artifact

@@ -16,8 +16,8 @@ from a2a.types import a2a_pb2 as pb
 from google.protobuf.json_format import ParseDict
 from starlette.applications import Starlette
 
-from sidecar import legacy
-from sidecar.front import Front, FrontSettings
+from sidecar.relay import legacy
+from sidecar.relay.front import Front, FrontSettings
 from tests.integration.support.agents import Long
 from tests.unit.front.fake_tasks import FakeTasks, NoReceivers
 from tests.unit.front.serving import CountingObserver, FakeAgent, agent_card, rpc
@@ -191,7 +191,7 @@ async def test_answers_have_the_same_form(both: list[httpx.AsyncClient]) -> None
 async def test_a_task_in_1_0_becomes_the_one_that_an_agent_of_0_3_shows(both: list[httpx.AsyncClient]) -> None:
     """The converted text is compared with what the agent itself says of the same task."""
     await legacy.prepare()
-    from sidecar.legacy import results
+    from sidecar.relay.legacy import results
 
     agent = both[0]
     task = (await exchange(agent, rpc("message/send", {"message": MESSAGE})))[2]["result"]["id"]
@@ -205,7 +205,7 @@ async def test_a_task_in_1_0_becomes_the_one_that_an_agent_of_0_3_shows(both: li
 async def test_fields_that_a_0_3_client_may_omit() -> None:
     """The name of a receiver, its credentials, and, in protobuf's words, whether it waits: then it does not."""
     await legacy.prepare()
-    from sidecar.legacy import requests
+    from sidecar.relay.legacy import requests
 
     config = {"pushNotificationConfig": {"url": "http://a.example/", "authentication": {}}}
     params = requests.of_receiver(json.dumps({"parent": "tasks/t", "config": config}).encode(), "t")

@@ -16,7 +16,7 @@ from a2a.types import a2a_pb2 as pb
 from google.protobuf.json_format import ParseDict
 from starlette.applications import Starlette
 
-from sidecar.front import Front, FrontSettings
+from sidecar.relay.front import Front, FrontSettings
 from tests.integration.support.agents import Long
 from tests.unit.front.fake_tasks import FakeTasks
 from tests.unit.front.serving import V1, CountingObserver, FakeAgent, agent_card

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sidecar.net.certs import Authority
+from sidecar.base.net.certs import Authority
 from tests.matrix import both_loops
 
 HTTPX = """

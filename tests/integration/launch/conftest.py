@@ -11,7 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from sidecar.config.store_url import is_postgres
+from sidecar.base.config.store_url import is_postgres
 from sidecar.testing.processes import Process, free_port, shared_key_file, wait_for
 from tests.integration.support import forking
 

@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 import psutil
 import pytest
 
-from sidecar.config import Config
+from sidecar.base.config import Config
 from sidecar.testing.processes import Process, free_port, wait_for
 from tests.integration.launch.conftest import full
 

@@ -14,8 +14,8 @@ import pytest
 
 from bridge.journal import Kind
 from sidecar import hook
+from sidecar.base.net.certs import write_files
 from sidecar.launch import advice
-from sidecar.net.certs import write_files
 from sidecar.testing.processes import free_port, wait_for
 from tests import runtimes
 from tests.integration.support.origin import Handler, origin

@@ -4,7 +4,7 @@ import sysconfig
 
 import pytest
 
-from sidecar.net.certs import write_files
+from sidecar.base.net.certs import write_files
 from tests.frameworks.environments import python_of
 from tests.integration.local.conftest import AGENT
 from tests.integration.local.test_functions import Shop

@@ -5,8 +5,8 @@ from textwrap import dedent
 
 import pytest
 
-from sidecar.config.recording import RecordOptions
-from sidecar.errors import ConfigError
+from sidecar.base.config.recording import RecordOptions
+from sidecar.base.errors import ConfigError
 from sidecar.testing.processes import wait_for
 from tests.integration.local.conftest import AGENT, SLOW_S
 

@@ -8,7 +8,7 @@ import tomllib
 import pytest
 from mcp import StdioServerParameters
 
-from sidecar.mcp.command import main
+from sidecar.worker.mcp.command import main
 from tests.integration.support.mcp_clients import connect
 
 

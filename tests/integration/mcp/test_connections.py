@@ -12,8 +12,8 @@ import psutil
 import pytest
 from mcp.client.streamable_http import streamable_http_client
 
-from sidecar.mcp.connection import LEASE_S
-from sidecar.mcp.http import RECONNECT_S
+from sidecar.worker.mcp.connection import LEASE_S
+from sidecar.worker.mcp.http import RECONNECT_S
 from tests.integration.support.mcp_clients import connect, stdio
 from tests.integration.support.processes import wait_for
 from tests.integration.support.tls import Certificates

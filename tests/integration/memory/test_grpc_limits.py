@@ -10,9 +10,9 @@ import grpc.aio
 import pytest
 from grpc import StatusCode
 
-from sidecar.front.bindings.grpc import flow
-from sidecar.net.server import ClientLimits
-from sidecar.resources import memory
+from sidecar.base.net.server import ClientLimits
+from sidecar.base.resources import memory
+from sidecar.relay.front.bindings.grpc import flow
 from tests.integration.front.test_grpc import asking
 from tests.integration.support.grpc_client import V1, GrpcClient
 from tests.unit.front.fake_tasks import text_artifact

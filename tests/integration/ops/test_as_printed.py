@@ -8,8 +8,8 @@ import re
 import pytest
 
 from sidecar import cli
+from sidecar.base.errors import BadInput
 from sidecar.cli import main
-from sidecar.errors import BadInput
 from sidecar.ops import inspect
 from sidecar.worker import Store, claim, dispatch, receive
 from tests.matrix import matrix

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.net.certs import Authority
+from sidecar.base.net.certs import Authority
 from sidecar.testing import free_port
 from sidecar.testing.postgres import find_binaries
 from tests.integration.support.commands import command

@@ -9,7 +9,7 @@ import subprocess
 import httpx
 import pytest
 
-from sidecar.errors import StoreError
+from sidecar.base.errors import StoreError
 from sidecar.worker import BadInput, Store, claim, dispatch, last_checkpoint, status
 from tests.contract.worker.support.remote import answering, sidecars
 from tests.integration.support.processes import ROOT

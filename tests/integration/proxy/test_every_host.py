@@ -22,12 +22,12 @@ import psutil
 import pytest
 import uvloop
 
-from sidecar.config import load
-from sidecar.errors import ConfigError
-from sidecar.net.certs import write_files
-from sidecar.proxy.messages import Response, forward, single_chunk
-from sidecar.proxy.routes import Origin
-from sidecar.proxy.server import ProxyServer
+from sidecar.base.config import load
+from sidecar.base.errors import ConfigError
+from sidecar.base.net.certs import write_files
+from sidecar.recorder.proxy.messages import Response, forward, single_chunk
+from sidecar.recorder.proxy.routes import Origin
+from sidecar.recorder.proxy.server import ProxyServer
 from sidecar.testing.processes import free_port
 from tests.integration.support.origin import Handler, origin
 

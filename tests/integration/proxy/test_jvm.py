@@ -15,8 +15,8 @@ import psutil
 import pytest
 
 from sidecar import hook
-from sidecar.net.certs import write_files
-from sidecar.proxy.routes import Refusal
+from sidecar.base.net.certs import write_files
+from sidecar.recorder.proxy.routes import Refusal
 from tests import runtimes
 from tests.architecture import jvm_jar
 from tests.integration.proxy.test_every_host import CompanyProxy, Tool, secret, serving, warnings

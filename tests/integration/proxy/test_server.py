@@ -16,7 +16,7 @@ import httpx
 import pytest
 from cryptography import x509
 
-from sidecar.net.certs import write_files
+from sidecar.base.net.certs import write_files
 from sidecar.testing.processes import SidecarProcess, free_port
 from tests.integration.support.origin import Handler, origin
 

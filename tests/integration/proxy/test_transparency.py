@@ -26,7 +26,7 @@ import h11
 import pytest
 import pytest_asyncio
 
-from sidecar.net.certs import write_files
+from sidecar.base.net.certs import write_files
 from tests.integration.support.puppet import puppet_behind_sidecar
 from tests.integration.support.scripted import WORKING
 from tests.integration.support.stage import staged

@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from sidecar.config import load
-from sidecar.errors import ConfigError
-from sidecar.front import exposure
+from sidecar.base.config import load
+from sidecar.base.errors import ConfigError
+from sidecar.relay.front import exposure
 from tests.hosts.support.faulty_links import BadLine
 from tests.integration.support.agents import free_port
 from tests.integration.support.processes import wait_for

@@ -2,10 +2,10 @@
 
 import pytest
 
-from sidecar.config.keys import KeyRing
-from sidecar.front.auth.gateways import GatewayTokens
-from sidecar.ports.agent import INQUIRY_PATH
-from sidecar.push.vault import Vault
+from sidecar.base.config.keys import KeyRing
+from sidecar.base.ports.agent import INQUIRY_PATH
+from sidecar.relay.front.auth.gateways import GatewayTokens
+from sidecar.relay.push.vault import Vault
 from tests.hosts.support.release import release_0_5, run_from  # noqa: F401 - a fixture
 from tests.integration.security.test_agent_decides import ALICE, RENEWED, Client, tokens
 from tests.integration.security.test_scoping import BY_HEADER, named

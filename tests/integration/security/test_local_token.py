@@ -11,7 +11,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from sidecar.errors import StoreError
+from sidecar.base.errors import StoreError
 from sidecar.worker import Store
 from tests.integration.security.test_scoping import BY_HEADER, named
 from tests.integration.support.agents import free_port

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.config import load
+from sidecar.base.config import load
 from sidecar.testing import free_port
 from tests.integration.security.test_credentials import _finishes
 from tests.integration.support.auth_modes import MODES

@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.serialization import (
     PublicFormat,
 )
 
-from sidecar.config import FrontOptions
-from sidecar.front.signing import signatures_of
+from sidecar.base.config import FrontOptions
+from sidecar.relay.front.signing import signatures_of
 from tests.conformance import keys
 from tests.integration.support.agent_card import NEW, OLD
 from tests.integration.support.old_sdk import environment, packages

@@ -15,8 +15,8 @@ from bridge.consensus.quorum import Refusal, Refused
 from bridge.journal import Fence, Kind, tip_of
 from bridge.lifecycle.work import task_of_work
 from sidecar import worker as dhp
+from sidecar.base.records import TaskOrder
 from sidecar.cli import main
-from sidecar.records import TaskOrder
 from sidecar.worker.handoffs.admin import carry_out
 from tests.contract.support.journals import at, events
 from tests.integration.support.commands import follow, steps

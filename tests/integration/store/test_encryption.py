@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 import pytest
 
 from sidecar import worker
-from sidecar.config import content_keys
+from sidecar.base.config import content_keys
 from sidecar.testing.postgres import find_binaries, query
 from sidecar.testing.processes import wait_for
 from tests.hosts.support.cluster import cluster

@@ -12,7 +12,7 @@ from uuid import uuid4
 import pytest
 
 from bridge.journal import Fence
-from sidecar.errors import StoreFull
+from sidecar.base.errors import StoreFull
 from sidecar.worker import Store
 from tests.contract.support.journals import beginning
 from tests.integration.support.broken_disk import MIB, FullDisk, full_disk

@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from sidecar.agent import AgentSettings, HttpAgentLink
-from sidecar.ports import AgentRun
-from sidecar.records import Json
+from sidecar.base.ports import AgentRun
+from sidecar.base.records import Json
+from sidecar.relay.agent import AgentSettings, HttpAgentLink
 from tests.integration.support.raw_agent import RawAgent, Script
 from tests.integration.support.raw_scripts import artifact
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from typing import NamedTuple
 
-from sidecar.front.auth.tokens import add_key
-from sidecar.net.certs import Authority
+from sidecar.base.net.certs import Authority
+from sidecar.relay.front.auth.tokens import add_key
 from tests.integration.support.callers import Credentials
 from tests.integration.support.issuer import AUDIENCE, Issuer, bearer
 

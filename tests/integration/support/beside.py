@@ -7,10 +7,10 @@ import os
 import sys
 
 from sidecar import hook
-from sidecar.config import load
-from sidecar.proxy.routes import Routes
-from sidecar.proxy.startup import environment
-from sidecar.proxy.startup.credentials import ProxyCredentials
+from sidecar.base.config import load
+from sidecar.recorder.proxy.routes import Routes
+from sidecar.recorder.proxy.startup import environment
+from sidecar.recorder.proxy.startup.credentials import ProxyCredentials
 
 env = dict(os.environ)
 record = load({}, env).record

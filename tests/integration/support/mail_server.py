@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from email import message_from_bytes
 from pathlib import Path
 
-from sidecar.net.certs import Authority
+from sidecar.base.net.certs import Authority
 from tests.overlay import overlay
 
 PINS = Path(__file__).with_name("aiosmtpd.txt")

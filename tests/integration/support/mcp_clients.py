@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 
 from mcp import Client, StdioServerParameters
 
-COMMAND = [sys.executable, "-m", "sidecar.mcp.command"]
+COMMAND = [sys.executable, "-m", "sidecar.worker.mcp.command"]
 STEPS = 12
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import grpc
 import httpx
 
-from sidecar.net.certs import write_files
+from sidecar.base.net.certs import write_files
 from tests.integration.support import commands
 from tests.integration.support.stage import Stage
 

@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
-from sidecar.errors import ConfigError
-from sidecar.util.users import SIDECAR, find_user
+from sidecar.base.errors import ConfigError
+from sidecar.base.util.users import SIDECAR, find_user
 
 try:
     NOBODY = find_user("nobody")

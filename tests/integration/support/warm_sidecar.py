@@ -3,7 +3,7 @@
 from starlette.routing import compile_path
 
 from sidecar import cli
-from sidecar.api.http import PREFIX, ROUTES
+from sidecar.worker.api.http import PREFIX, ROUTES
 
 # These fill the cache of compiled regular expressions.
 cli.build()

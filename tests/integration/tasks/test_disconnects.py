@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 import pytest
 import uvicorn
 
-from sidecar.front.asgi import Receive, Scope, Send
-from sidecar.net.server import BoundedHttp, Server
+from sidecar.base.net.server import BoundedHttp, Server
+from sidecar.relay.front.asgi import Receive, Scope, Send
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.raw_scripts import no_answer
 from tests.integration.support.scripted import COMPLETED, WORKING, Play, chunk, status, stream, task

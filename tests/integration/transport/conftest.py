@@ -48,7 +48,7 @@ class Peer:
 
 @pytest.fixture(autouse=True)
 def _quick_retries(monkeypatch):
-    monkeypatch.setattr("sidecar.transport.shipper.RETRY_AFTER_S", (0.0,))
+    monkeypatch.setattr("sidecar.worker.shipping.shipper.RETRY_AFTER_S", (0.0,))
     monkeypatch.delenv("DHP_TRANSPORT_TOKEN", raising=False)
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from bridge.transport.records import checkpoint
 from sidecar import worker as dhp
-from sidecar.errors import ConfigError
+from sidecar.base.errors import ConfigError
 from tests.integration.support.tls import Certificates
 
 ID = "ab" * 32
@@ -76,7 +76,7 @@ def test_a_shipper_needs_the_token(peer, monkeypatch):
 def test_the_command_serves_tls_to_clients_with_a_certificate_and_stops_on_sigterm(tmp_path):
     ours, others = Certificates(tmp_path / "ours"), Certificates(tmp_path / "others")
     tls = ["--tls-cert-file", ours.cert, "--tls-key-file", ours.key, "--tls-client-ca-file", ours.ca]
-    command = [sys.executable, "-m", "sidecar.transport.command", tmp_path / "logs", "--port", "0", *tls]
+    command = [sys.executable, "-m", "sidecar.worker.shipping.command", tmp_path / "logs", "--port", "0", *tls]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
         try:
             port = int(server.stdout.readline().split(",")[0].rpartition(":")[2])

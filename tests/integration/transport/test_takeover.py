@@ -6,7 +6,7 @@ import pytest
 
 from sidecar import cli
 from sidecar import worker as dhp
-from sidecar.transport.shipper import _Channel
+from sidecar.worker.shipping.shipper import _Channel
 
 
 def shipped(peer, store, **terms):

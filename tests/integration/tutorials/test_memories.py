@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.net.certs import write_files
+from sidecar.base.net.certs import write_files
 from tests.integration.local.conftest import AGENT, Local
 from tests.integration.support.origin import Handler, origin
 from tests.integration.tutorials.sweep import Tutorial, sweep

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 import yaml
 
-from sidecar.front.auth.tokens import add_key
+from sidecar.relay.front.auth.tokens import add_key
 from tests.kubernetes.cluster.namespace import CPU, container, script, setting, until
 from tests.kubernetes.tools import CHART, DEPLOY
 

@@ -12,7 +12,7 @@ import ssl
 import sys
 from pathlib import Path
 
-from sidecar.net.certs import Authority
+from sidecar.base.net.certs import Authority
 from tests.published import isolation
 from tests.published.coding_agents.catalog import AGENTS
 from tests.published.coding_agents.models import Answer, Model

@@ -3,7 +3,7 @@
 import json
 from typing import NamedTuple
 
-from sidecar.util.encoding import decoded
+from sidecar.base.util.encoding import decoded
 from tests.published.servers import Shop
 
 

@@ -6,7 +6,7 @@ import json
 import secrets
 import ssl
 
-from sidecar.net.certs import Authority
+from sidecar.base.net.certs import Authority
 from tests.published import isolation
 from tests.published.coding_agents.models import APIS, Answer, Model
 from tests.published.servers import Server

@@ -14,12 +14,12 @@ from pathlib import Path
 
 from bridge.calls.identity.keys import CallRules
 from bridge.journal import Kind
-from sidecar.proxy.kinds.functions import FunctionCall
-from sidecar.proxy.kinds.mail import MailCall
-from sidecar.proxy.kinds.redis import RedisCall
-from sidecar.proxy.kinds.stdio import StdioServers
-from sidecar.proxy.kinds.transactions import DatabaseSession
-from sidecar.proxy.messages import Request, Response, UpstreamFailed, single_chunk
+from sidecar.recorder.proxy.kinds.functions import FunctionCall
+from sidecar.recorder.proxy.kinds.mail import MailCall
+from sidecar.recorder.proxy.kinds.redis import RedisCall
+from sidecar.recorder.proxy.kinds.stdio import StdioServers
+from sidecar.recorder.proxy.kinds.transactions import DatabaseSession
+from sidecar.recorder.proxy.messages import Request, Response, UpstreamFailed, single_chunk
 from sidecar.runtime.agent_state.runs import Run
 from tests.simulation.steps.world import JSON, TASK, Command, Journal, World, config
 

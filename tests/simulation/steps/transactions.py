@@ -12,7 +12,7 @@ from pathlib import Path
 from unittest import mock
 
 from sidecar import hook
-from sidecar.proxy.kinds.transactions import DatabaseSession, take_reads
+from sidecar.recorder.proxy.kinds.transactions import DatabaseSession, take_reads
 
 with mock.patch.object(sys, "path", [*sys.path, str(Path(hook.__file__).with_name("python"))]):
     from _dhp_hook import proxy, runs

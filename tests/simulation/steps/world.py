@@ -16,17 +16,17 @@ from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.lifecycle.coverage import Coverage
 from bridge.lifecycle.states import State
 from bridge.steps.kinds.command import CONTENT_TYPE, Identity, body_of, identify
-from sidecar.agent_side.client import AgentSideClient
-from sidecar.config import Config
-from sidecar.config.recording import RecordOptions
-from sidecar.errors import SecretUnreadable, StoreError
-from sidecar.ports import Probe
-from sidecar.proxy.admission.attribution import Origin
-from sidecar.proxy.local import Answer, LocalPerformer
-from sidecar.proxy.messages import Request, Response, UpstreamFailed, single_chunk
-from sidecar.proxy.recorder import Recorder
-from sidecar.proxy.steps import AnswerUnusable
-from sidecar.recording.driver import StepDrivers
+from sidecar.base.config import Config
+from sidecar.base.config.recording import RecordOptions
+from sidecar.base.errors import SecretUnreadable, StoreError
+from sidecar.base.ports import Probe
+from sidecar.host.agent_side.client import AgentSideClient
+from sidecar.recorder.proxy.admission.attribution import Origin
+from sidecar.recorder.proxy.local import Answer, LocalPerformer
+from sidecar.recorder.proxy.messages import Request, Response, UpstreamFailed, single_chunk
+from sidecar.recorder.proxy.recorder import Recorder
+from sidecar.recorder.proxy.steps import AnswerUnusable
+from sidecar.recorder.recording.driver import StepDrivers
 from sidecar.runtime.agent_state.runs import Run, Turn
 from sidecar.runtime.journals.journal import OwnedJournal
 from tests.simulation.steps.programs import Agent, Targets

@@ -2,8 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from sidecar.agent.responses import decode, parse_events
-from sidecar.ports import EndKind
+from sidecar.base.ports import EndKind
+from sidecar.relay.agent.responses import decode, parse_events
 
 EVENT = b'{"jsonrpc":"2.0","id":1,"result":{"task":{"id":"t"}}}'
 

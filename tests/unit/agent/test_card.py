@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from sidecar.agent.address import AgentAddress, UnusableCard, read_card
-from sidecar.errors import ConfigError
+from sidecar.base.errors import ConfigError
+from sidecar.relay.agent.address import AgentAddress, UnusableCard, read_card
 
 
 def card(*interfaces: dict[str, Any], **capabilities: Any) -> dict[str, Any]:

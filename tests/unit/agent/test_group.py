@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-from sidecar.agent import gateway
-from sidecar.agent.client import AgentSettings
-from sidecar.agent.gateway import GroupLink, GroupView
-from sidecar.errors import StoreReadOnly
+from sidecar.base.errors import StoreReadOnly
+from sidecar.relay.agent import gateway
+from sidecar.relay.agent.client import AgentSettings
+from sidecar.relay.agent.gateway import GroupLink, GroupView
 from tests.integration.support.raw_agent import RawAgent
 
 CARD = {"name": "one"}

@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from sidecar.agent.headers import request_headers
+from sidecar.relay.agent.headers import request_headers
 
 OWN = {"Authorization": "Bearer own"}
 

@@ -7,7 +7,7 @@ import subprocess
 import psutil
 import pytest
 
-from sidecar.agent_side import listeners
+from sidecar.host.agent_side import listeners
 
 
 @pytest.mark.parametrize(("is_young", "shares_port"), [(True, False), (True, True), (False, False)])

@@ -5,7 +5,7 @@ import socket
 
 import aiohttp
 
-from sidecar.agent.pool import Pool
+from sidecar.relay.agent.pool import Pool
 
 
 async def answer(listener):

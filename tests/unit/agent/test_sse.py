@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bridge.sse import Splitter
-from sidecar.agent.sse import BodyParser
-from sidecar.resources.limits import SizeLimits
+from sidecar.base.resources.limits import SizeLimits
+from sidecar.relay.agent.sse import BodyParser
 
 LIMIT = 2**20
 ENDS = [b"\n", b"\r\n", b"\r"]

@@ -13,10 +13,10 @@ from msgspec.msgpack import decode, encode
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refusal, Refused, VoterView
 from bridge.consensus.session import Renewal
 from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain, genesis
+from sidecar.base.records import AppendMetadata, Caller, HandoffRow, KeyRow, ListQuery, SessionCard, TaskView
 from sidecar.cluster.rpc import methods
 from sidecar.cluster.rpc.messages import APPEND_ANSWER, CLAIM_ANSWER, ENTRIES, PREFIX, TaskQuery
 from sidecar.cluster.transport.framing import Codec, Malformed
-from sidecar.records import AppendMetadata, Caller, HandoffRow, KeyRow, ListQuery, SessionCard, TaskView
 
 TASK = "0b54c6b8-8f4a-8a5e-9f53-2f1d1c0b7a11"
 FENCE = Fence(3, "a" * 32)

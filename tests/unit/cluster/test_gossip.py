@@ -13,11 +13,11 @@ from bridge.gossip.member import Incarnation, MemberStatus, Role, State
 from bridge.gossip.owners import OwnershipState
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from bridge.jsontext import write
+from sidecar.base.errors import PeerUnavailable
+from sidecar.base.telemetry.metrics import Metrics
 from sidecar.cluster import gossip
 from sidecar.cluster.gossip import GossipRunner, GossipTransport, OwnershipAnnouncer
 from sidecar.cluster.leases import INCARNATION
-from sidecar.errors import PeerUnavailable
-from sidecar.telemetry.metrics import Metrics
 
 
 class World:

@@ -8,8 +8,8 @@ from typing import Any, cast
 
 import pytest
 
+from sidecar.base.errors import StoreUnavailable
 from sidecar.cluster.membership.pair import Pair
-from sidecar.errors import StoreUnavailable
 
 
 async def test_a_host_is_ready_once_its_peers_id_is_stored() -> None:

@@ -9,9 +9,9 @@ from typing import Any, cast
 import pytest
 
 from bridge.consensus.placement import MemberList, choose_voters, hidden
+from sidecar.base.errors import PeerUnavailable, StoreUnavailable
 from sidecar.cluster.reads import routing as module
 from sidecar.cluster.reads.routing import ActiveHandoffPoller, RemoteReads, ReplicaSelector
-from sidecar.errors import PeerUnavailable, StoreUnavailable
 
 IDS = ("v1", "v2", "v3", "v4", "v5")
 TASK = next(f"t{number}" for number in range(99) if "v1" not in choose_voters(f"t{number}", IDS))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, cast
 
-from sidecar.errors import PeerUnavailable
+from sidecar.base.errors import PeerUnavailable
 from tests.unit.cluster.test_read_routing import TASK, Voter, host
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from bridge.consensus.placement import choose_voters
+from sidecar.base.records import ListQuery, TaskView
 from sidecar.cluster.reads.routing import merge_pages, newer_view
-from sidecar.records import ListQuery, TaskView
 
 VOTERS = ("v1", "v2", "v3", "v4", "v5")
 

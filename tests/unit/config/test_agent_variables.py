@@ -4,11 +4,11 @@ import os
 
 import pytest
 
-from sidecar.config import OPTIONS, load, validate_for_run
-from sidecar.config.agent_variables import for_agent, without_secrets
-from sidecar.config.options import env_name, options_by_name
-from sidecar.errors import ConfigError
-from sidecar.util.users import find_user
+from sidecar.base.config import OPTIONS, load, validate_for_run
+from sidecar.base.config.agent_variables import for_agent, without_secrets
+from sidecar.base.config.options import env_name, options_by_name
+from sidecar.base.errors import ConfigError
+from sidecar.base.util.users import find_user
 from tests.integration.support.users import NOBODY, needs_nobody
 
 

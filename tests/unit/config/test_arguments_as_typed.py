@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from sidecar import cli
-from sidecar.errors import BadInput
-from sidecar.mcp import command as mcp
+from sidecar.base.errors import BadInput
 from sidecar.tools.conform.command import carry_out
-from sidecar.transport import settings
-from sidecar.transport.server import TransportServer
 from sidecar.worker import Store
+from sidecar.worker.mcp import command as mcp
+from sidecar.worker.shipping import settings
+from sidecar.worker.shipping.server import TransportServer
 
 
 @pytest.fixture(params=["~", "$HOME"])

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.config import OPTIONS, load
-from sidecar.config.options import env_name
-from sidecar.config.secret_files import read_secret, read_tokens
-from sidecar.errors import BadInput, ConfigError
-from sidecar.front.auth.tokens import TokenAuthenticator, add_key
-from sidecar.net.tls import certificates
+from sidecar.base.config import OPTIONS, load
+from sidecar.base.config.options import env_name
+from sidecar.base.config.secret_files import read_secret, read_tokens
+from sidecar.base.errors import BadInput, ConfigError
+from sidecar.base.net.tls import certificates
+from sidecar.relay.front.auth.tokens import TokenAuthenticator, add_key
 from sidecar.worker import Store
 
 PEERS = "http://a:8473,http://b:8473,http://c:8473"

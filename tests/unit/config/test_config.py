@@ -7,9 +7,9 @@ from typing import Any, Literal, get_origin
 
 import pytest
 
-from sidecar.config import OPTIONS, load, validate_for_run
-from sidecar.config.options import Option, parse
-from sidecar.errors import ConfigError
+from sidecar.base.config import OPTIONS, load, validate_for_run
+from sidecar.base.config.options import Option, parse
+from sidecar.base.errors import ConfigError
 
 HOME = {"HOME": "/home/ada"}
 AGENT = {"agent.url": "http://127.0.0.1:9000"}

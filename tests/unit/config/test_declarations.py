@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 from bridge.admission import is_declared
 from bridge.calls.identity import keys
 from bridge.steps.kinds import command, transaction
-from sidecar.config import load
-from sidecar.config.declarations import declarations
-from sidecar.errors import ConfigError
-from sidecar.net.egress import AllowList
+from sidecar.base.config import load
+from sidecar.base.config.declarations import declarations
+from sidecar.base.errors import ConfigError
+from sidecar.base.net.egress import AllowList
 
 
 def options(*, attach=False, **given):

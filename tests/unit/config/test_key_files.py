@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 
 from sidecar import cli, worker
-from sidecar.config import content_keys, load
-from sidecar.config.keys import KeyRing, comment_warnings, names_ring
-from sidecar.config.startup import cluster_secret, peer_secrets
-from sidecar.errors import ConfigError
+from sidecar.base.config import content_keys, load
+from sidecar.base.config.keys import KeyRing, comment_warnings, names_ring
+from sidecar.base.config.startup import cluster_secret, peer_secrets
+from sidecar.base.errors import ConfigError
 
 KEY, OLDER, COMMENT = "k" * 44, "o" * 44, "# content key, made in January 2026"
 

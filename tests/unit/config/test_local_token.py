@@ -5,8 +5,8 @@ import stat
 
 import pytest
 
-from sidecar.config import load
-from sidecar.config.local_token import HEADER, LocalToken, find
+from sidecar.base.config import load
+from sidecar.base.config.local_token import HEADER, LocalToken, find
 
 POSTGRES = {"store.url": "postgresql://db.example/tasks"}
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from sidecar.base.config import load, validate_for_run
+from sidecar.base.config.store_url import PostgresUrl, redacted
+from sidecar.base.errors import ConfigError
 from sidecar.cli import main
-from sidecar.config import load, validate_for_run
-from sidecar.config.store_url import PostgresUrl, redacted
-from sidecar.errors import ConfigError
 
 URL = "postgresql://ann:hunter2@db:5433/tasks"
 RUN = {"agent.url": "http://127.0.0.1:9000", "store.url": URL}

@@ -13,8 +13,8 @@ from bridge.a2a.protocol.faults import A2AFault, error_object
 from bridge.a2a.protocol.push_config import not_offered
 from bridge.a2a.task.current_owner import NO_HOLDER, Holder
 from bridge.a2a.task.fold import TaskFold, with_history
-from sidecar.errors import RpcError
-from sidecar.records import AcceptedMessage, Caller, Frame, KeyRow, ListPage, ListQuery, SendCall
+from sidecar.base.errors import RpcError
+from sidecar.base.records import AcceptedMessage, Caller, Frame, KeyRow, ListPage, ListQuery, SendCall
 
 Json = dict[str, Any]
 

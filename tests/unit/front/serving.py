@@ -15,9 +15,9 @@ import httpx
 import uvicorn
 
 from bridge.a2a.cards.source import CardSource
-from sidecar.front import Front, FrontSettings
-from sidecar.front.asgi import Receive, Scope, Send, respond
-from sidecar.net.bodies import read_body
+from sidecar.base.net.bodies import read_body
+from sidecar.relay.front import Front, FrontSettings
+from sidecar.relay.front.asgi import Receive, Scope, Send, respond
 from sidecar.testing import free_port
 from tests.unit.front.fake_tasks import FakeTasks
 

@@ -8,11 +8,11 @@ import json
 import httpx
 import pytest
 
-from sidecar.config.callers import AuthOptions
-from sidecar.front.asgi import respond
-from sidecar.front.auth import authenticator_of
-from sidecar.front.auth.tokens import add_key
-from sidecar.net.bodies import read_body
+from sidecar.base.config.callers import AuthOptions
+from sidecar.base.net.bodies import read_body
+from sidecar.relay.front.asgi import respond
+from sidecar.relay.front.auth import authenticator_of
+from sidecar.relay.front.auth.tokens import add_key
 from tests.integration.support.issuer import bearer
 from tests.unit.front.serving import SEND, V1, FakeAgent, rpc, serving
 

@@ -16,11 +16,11 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from sidecar import cli
-from sidecar.config.callers import AuthOptions
-from sidecar.errors import ConfigError, RpcError
-from sidecar.front.auth import authenticator_of, jwks, tokens
-from sidecar.front.auth.gateways import GatewayTokens
-from sidecar.front.auth.tokens import add_key
+from sidecar.base.config.callers import AuthOptions
+from sidecar.base.errors import ConfigError, RpcError
+from sidecar.relay.front.auth import authenticator_of, jwks, tokens
+from sidecar.relay.front.auth.gateways import GatewayTokens
+from sidecar.relay.front.auth.tokens import add_key
 from tests.integration.support.issuer import AUDIENCE, Issuer, serving_issuer
 from tests.unit.front.serving import until
 

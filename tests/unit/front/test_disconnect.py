@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from sidecar.net.server import with_flow_control
+from sidecar.base.net.server import with_flow_control
 
 Message = MutableMapping[str, Any]
 

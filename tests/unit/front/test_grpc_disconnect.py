@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import grpc
 import pytest
 
-from sidecar.front.bindings.grpc.service import Service
-from sidecar.front.keepalive import ResponseTracker
+from sidecar.relay.front.bindings.grpc.service import Service
+from sidecar.relay.front.keepalive import ResponseTracker
 
 
 async def test_a_write_that_fails_before_the_call_is_cancelled_is_a_departure() -> None:

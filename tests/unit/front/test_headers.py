@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sidecar.front.asgi import end_to_end
+from sidecar.relay.front.asgi import end_to_end
 
 
 def test_values_are_read_as_utf_8_where_they_are() -> None:

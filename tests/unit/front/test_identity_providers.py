@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from sidecar.config import load
-from sidecar.errors import ConfigError
-from sidecar.front.auth import authenticator_of
+from sidecar.base.config import load
+from sidecar.base.errors import ConfigError
+from sidecar.relay.front.auth import authenticator_of
 from sidecar.runtime.requirements import checks_of
 from tests.integration.support.issuer import Issuer
 from tests.integration.support.processes import ROOT

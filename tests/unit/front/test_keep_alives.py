@@ -7,9 +7,9 @@ from math import inf
 
 import pytest
 
-from sidecar.front.operations import Call
-from sidecar.front.request import KEEP_ALIVE_MAX_S, keep_alive
-from sidecar.records import Caller, SendCall
+from sidecar.base.records import Caller, SendCall
+from sidecar.relay.front.operations import Call
+from sidecar.relay.front.request import KEEP_ALIVE_MAX_S, keep_alive
 from tests.unit.front.fake_tasks import FakeTask, FakeTasks
 from tests.unit.front.serving import SEND, STREAM, Json, post, serving
 

@@ -7,7 +7,7 @@ from base64 import urlsafe_b64encode
 import pytest
 
 from bridge.a2a.protocol.faults import A2AFault
-from sidecar.front.operations import cursor_of
+from sidecar.relay.front.operations import cursor_of
 
 
 def forged(text: str) -> str:

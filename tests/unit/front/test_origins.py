@@ -7,10 +7,10 @@ from typing import Any, cast
 
 import pytest
 
-from sidecar.errors import AgentError
-from sidecar.front.asgi import Message, Receive, Scope, Send
-from sidecar.front.cors import CACHE_TTL_S, ORIGINS_MAX, PROBE_PAUSE_S, CorsCache, is_preflight, with_headers
-from sidecar.front.ports import AgentSide
+from sidecar.base.errors import AgentError
+from sidecar.relay.front.asgi import Message, Receive, Scope, Send
+from sidecar.relay.front.cors import CACHE_TTL_S, ORIGINS_MAX, PROBE_PAUSE_S, CorsCache, is_preflight, with_headers
+from sidecar.relay.front.ports import AgentSide
 
 ALLOWED = (b"access-control-allow-origin", b"https://page")
 
@@ -64,7 +64,7 @@ def page() -> Page:
 async def test_pages_do_not_wait_again_and_again_for_an_agent_that_hangs(
     page: Page, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sidecar.front.cors.PROBE_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("sidecar.relay.front.cors.PROBE_TIMEOUT_S", 0.01)
     page.agent.hangs = True
     for _ in range(3):
         assert await page.answered("https://page") == []

@@ -6,10 +6,10 @@ import time
 
 import pytest
 
-from sidecar.config.callers import LimitOptions
-from sidecar.errors import RpcError
-from sidecar.front import quotas
-from sidecar.front.quotas import FEW_TASKS, Quota
+from sidecar.base.config.callers import LimitOptions
+from sidecar.base.errors import RpcError
+from sidecar.relay.front import quotas
+from sidecar.relay.front.quotas import FEW_TASKS, Quota
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ import httpx
 import pytest
 from a2a.client.transports.http_helpers import parse_sse_stream
 
-from sidecar.front.errors import Failure
-from sidecar.front.responses import KEEP_ALIVE, BlockingResponse, EventStream
-from sidecar.records import Frame
+from sidecar.base.records import Frame
+from sidecar.relay.front.errors import Failure
+from sidecar.relay.front.responses import KEEP_ALIVE, BlockingResponse, EventStream
 
 
 class Recorder:

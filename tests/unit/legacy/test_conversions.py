@@ -10,10 +10,10 @@ import pytest
 from bridge.a2a.protocol.dialect import without_final
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.a2a.protocol.lenient import Layout, read_events
-from sidecar.agent.dialects import LegacyHttpJson, LegacyJsonRpc
-from sidecar.agent.responses import UnsupportedRequest, run_end_for_error
-from sidecar.legacy import agents, event_of, requests, results
-from sidecar.records import Frame
+from sidecar.base.records import Frame
+from sidecar.relay.agent.dialects import LegacyHttpJson, LegacyJsonRpc
+from sidecar.relay.agent.responses import UnsupportedRequest, run_end_for_error
+from sidecar.relay.legacy import agents, event_of, requests, results
 
 STATUS = {
     "state": "TASK_STATE_INPUT_REQUIRED",

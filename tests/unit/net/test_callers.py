@@ -8,9 +8,9 @@ from contextlib import closing
 
 import pytest
 
-from sidecar.net.callers import Caller, find_caller
-from sidecar.system import sockets
-from sidecar.util import host
+from sidecar.base.net.callers import Caller, find_caller
+from sidecar.base.system import sockets
+from sidecar.base.util import host
 
 ME = os.geteuid()
 

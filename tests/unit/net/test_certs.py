@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from sidecar.base.config import load, validate_for_run
+from sidecar.base.config.keys import KeyRing
+from sidecar.base.errors import ConfigError
+from sidecar.base.net.certs import Authority
+from sidecar.base.net.tls import TlsFiles, client_context, server_context
 from sidecar.cli import dispatch
-from sidecar.config import load, validate_for_run
-from sidecar.config.keys import KeyRing
-from sidecar.errors import ConfigError
-from sidecar.net.certs import Authority
-from sidecar.net.tls import TlsFiles, client_context, server_context
 
 
 def accepts(ca: Path, cert: Path, name: str) -> bool:
@@ -139,7 +139,10 @@ def test_files_may_be_saved_by_any_editor_and_may_be_one(tmp_path: Path, monkeyp
 
 def test_the_names_of_new_keys_and_certificates_are_flushed(tmp_path: Path, monkeypatch) -> None:
     listed = []
-    monkeypatch.setattr("sidecar.util.files.flush", lambda directory: listed.append(sorted(os.listdir(directory))))  # noqa: PTH208
+    monkeypatch.setattr(
+        "sidecar.base.util.files.flush",
+        lambda directory: listed.append(sorted(os.listdir(directory))),  # noqa: PTH208 - a descriptor
+    )
     KeyRing([], tmp_path / "key").derive("any")
     Authority.create("ca").pair.write(tmp_path / "ca.pem", tmp_path / "ca.key")
     assert listed == [["key"], ["ca.key", "key"], ["ca.key", "ca.pem", "key"]]

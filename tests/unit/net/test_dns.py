@@ -8,8 +8,8 @@ import socket
 import pytest
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from sidecar.net import dns
-from sidecar.net.dns import FallbackResolver
+from sidecar.base.net import dns
+from sidecar.base.net.dns import FallbackResolver
 
 
 class NameServer(AbstractResolver):

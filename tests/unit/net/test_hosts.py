@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from sidecar.config import load
-from sidecar.net.hosts import only_known_hosts
+from sidecar.base.config import load
+from sidecar.base.net.hosts import only_known_hosts
 
 
 async def status(host, /, **flags):

@@ -10,7 +10,7 @@ from bridge.a2a.task.journal_fold import refold
 from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain, genesis, tip_of
 from bridge.lifecycle.envelope import MessageKey, handoff_id, intent_of_message, task_id
 from bridge.lifecycle.handoff import Handoff
-from sidecar.records import Caller, TaskView
+from sidecar.base.records import Caller, TaskView
 from sidecar.runtime.journals.views import row_of
 
 FIRST, SECOND = Fence(1, "a" * 32), Fence(2, "b" * 32)

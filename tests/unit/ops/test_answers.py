@@ -5,7 +5,7 @@ from argparse import Namespace
 
 import pytest
 
-from sidecar.errors import ConfigError
+from sidecar.base.errors import ConfigError
 from sidecar.ops.answers import order_of
 
 PAY = {"step": "call-3", "call": "POST shop/pay", "reason": "unknown_effect"}

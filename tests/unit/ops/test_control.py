@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator
 import httpx
 import pytest
 
+from sidecar.base.records import MemberOrder, TaskOrder
+from sidecar.base.telemetry.metrics import Metrics
 from sidecar.ops.control import control_app
 from sidecar.ops.operators import Operators
 from sidecar.ops.orders import ClusterEndpointDeps
 from sidecar.ops.readiness import NotReady
-from sidecar.records import MemberOrder, TaskOrder
-from sidecar.telemetry.metrics import Metrics
 
 
 async def no_change(order: MemberOrder | TaskOrder) -> dict[str, object]:

@@ -14,13 +14,13 @@ import pytest
 from bridge.calls.content.streams import events_of
 from bridge.forks.secrets import StandIns
 from bridge.journal import Kind, chain, genesis
-from sidecar.front.auth.tokens import add_key
-from sidecar.net import tls
-from sidecar.net.certs import Authority
+from sidecar.base.net import tls
+from sidecar.base.net.certs import Authority
+from sidecar.base.util import text_files
+from sidecar.base.util.layers import edited, edited_frames, edited_stream
 from sidecar.ops.verify import verify
+from sidecar.relay.front.auth.tokens import add_key
 from sidecar.tools.export.redaction import Redaction
-from sidecar.util import text_files
-from sidecar.util.layers import edited, edited_frames, edited_stream
 from tests.unit.ops.journals import AT, FIRST, chunk, draft, killed_and_finished
 
 TEXT = b'He said "hi". ' * 9 + b"hunter2"

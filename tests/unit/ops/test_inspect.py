@@ -7,13 +7,13 @@ import io
 import pytest
 
 from bridge.journal import Tip
+from sidecar.base.util.command_line import visible
 from sidecar.ops.inspect import (
     CommandOutput,
     show,
     verify_store,
 )
 from sidecar.ops.timeline import timeline
-from sidecar.util.command_line import visible
 from tests.unit.ops.journals import MemoryReader, killed_and_finished
 
 TASK, ENTRIES = killed_and_finished()

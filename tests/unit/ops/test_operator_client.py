@@ -11,8 +11,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from sidecar.config import Config
-from sidecar.errors import ConfigError
+from sidecar.base.config import Config
+from sidecar.base.errors import ConfigError
 from sidecar.ops.client import control_request
 
 

@@ -7,12 +7,12 @@ from pathlib import Path
 import httpx
 import pytest
 
-from sidecar.errors import ConfigError
+from sidecar.base.errors import ConfigError
+from sidecar.base.telemetry.metrics import Metrics
 from sidecar.ops import operators as module
 from sidecar.ops.control import control_app
 from sidecar.ops.operators import Operators
 from sidecar.ops.orders import NONCE, PROOF, ClusterEndpointDeps, signature
-from sidecar.telemetry.metrics import Metrics
 from tests.unit.ops.test_control import Health
 
 TOKEN, OTHER, SECRET = "t" * 32, "o" * 32, "s" * 32

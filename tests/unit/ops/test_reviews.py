@@ -6,8 +6,8 @@ from dataclasses import replace
 from unittest.mock import AsyncMock
 
 from bridge.advice import CASES, advice
-from sidecar.config import OPTIONS, load
-from sidecar.config.options import env_name
+from sidecar.base.config import OPTIONS, load
+from sidecar.base.config.options import env_name
 from sidecar.ops.reviews import (
     advice_lines,
     command_arguments,

@@ -6,7 +6,7 @@ from base64 import b64decode, b64encode
 
 import pytest
 
-from sidecar.util.secret_search import SecretSearch
+from sidecar.base.util.secret_search import SecretSearch
 
 LINE = "db_pass: hunter2\n"
 

@@ -7,11 +7,11 @@ from itertools import count
 import psutil
 import pytest
 
-from sidecar.agent_side.commands import ancestry_of
+from sidecar.host.agent_side.commands import ancestry_of
 
 KEEPER = """
 import os, subprocess, sys
-from sidecar.util.host import adopt_orphans
+from sidecar.base.util.host import adopt_orphans
 adopt_orphans()
 subprocess.Popen(["sh", "-c", sys.argv[1]])
 try:

@@ -8,11 +8,11 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from bridge import sse
-from sidecar.proxy.envelope import Envelope
-from sidecar.proxy.inbound.connection import Connection
-from sidecar.proxy.messages import Response, UpstreamFailed
-from sidecar.proxy.outbound import upstream
-from sidecar.resources import pacing
+from sidecar.base.resources import pacing
+from sidecar.recorder.proxy.envelope import Envelope
+from sidecar.recorder.proxy.inbound.connection import Connection
+from sidecar.recorder.proxy.messages import Response, UpstreamFailed
+from sidecar.recorder.proxy.outbound import upstream
 from tests.unit.proxy.test_upstream import END, answering
 
 ENDS = {

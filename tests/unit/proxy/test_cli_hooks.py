@@ -2,7 +2,7 @@
 
 import pytest
 
-from sidecar.agent_side.coding_agents import has_hooks
+from sidecar.host.agent_side.coding_agents import has_hooks
 
 
 @pytest.mark.parametrize(("name", "path", "text", "is_found"), [

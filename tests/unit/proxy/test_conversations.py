@@ -16,9 +16,9 @@ from bridge.calls.identity.keys import CallContext, CallRules, describe, outline
 from bridge.calls.stored.requests import RequestWriter, StoredRequests
 from bridge.incremental import Array
 from bridge.jsontext import parse, write
-from sidecar.proxy.http import conversations
-from sidecar.proxy.http.conversations import Conversations
-from sidecar.util.secret_search import SecretSearch
+from sidecar.base.util.secret_search import SecretSearch
+from sidecar.recorder.proxy.http import conversations
+from sidecar.recorder.proxy.http.conversations import Conversations
 
 ROOM = 1 << 30
 JOB = "Command x ID: b1234567%d. Output is being written to: /t/12345678-1234-1234-1234-123456789012/tasks/"

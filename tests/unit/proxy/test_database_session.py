@@ -4,8 +4,8 @@ import asyncio
 import json
 from unittest.mock import AsyncMock, MagicMock
 
-from sidecar.proxy.kinds.transactions import DatabaseSession
-from sidecar.recording.journal import fenced
+from sidecar.recorder.proxy.kinds.transactions import DatabaseSession
+from sidecar.recorder.recording.journal import fenced
 
 
 async def test_a_cancelled_commit_may_be_withdrawn_after_its_refusal():

@@ -7,7 +7,7 @@ import zlib
 import brotli
 import pytest
 
-from sidecar.util.encoding import Decoder, decoded
+from sidecar.base.util.encoding import Decoder, decoded
 
 if sys.version_info >= (3, 14):
     from compression import zstd

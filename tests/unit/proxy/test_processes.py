@@ -9,10 +9,10 @@ from unittest.mock import Mock
 import psutil
 import pytest
 
-from sidecar.agent_side.client import AgentSideClient
-from sidecar.agent_side.processes import COMMAND, RUN
-from sidecar.proxy.inbound.processes import AgentProcesses, ServerOwner
-from sidecar.proxy.routes import Origin
+from sidecar.host.agent_side.client import AgentSideClient
+from sidecar.host.agent_side.processes import COMMAND, RUN
+from sidecar.recorder.proxy.inbound.processes import AgentProcesses, ServerOwner
+from sidecar.recorder.proxy.routes import Origin
 
 
 @pytest.fixture

@@ -6,13 +6,13 @@ from pathlib import Path
 import certifi
 import pytest
 
+from sidecar.base.config import load, validate_for_run
+from sidecar.base.config.recording import RecordedHost, RecordOptions
+from sidecar.base.errors import ConfigError
 from sidecar.cli import build
-from sidecar.config import load, validate_for_run
-from sidecar.config.recording import RecordedHost, RecordOptions
-from sidecar.errors import ConfigError
-from sidecar.proxy.routes import Origin, Routes
-from sidecar.proxy.startup.credentials import ProxyCredentials
-from sidecar.proxy.startup.environment import proxy_variables, route_variables
+from sidecar.recorder.proxy.routes import Origin, Routes
+from sidecar.recorder.proxy.startup.credentials import ProxyCredentials
+from sidecar.recorder.proxy.startup.environment import proxy_variables, route_variables
 
 BOTH = {"a": "http://a.example/v1", "b": "https://b.example"}
 LOCAL = "http://127.0.0.1:8475"

@@ -5,8 +5,8 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from sidecar.recording import journal
-from sidecar.recording.journal import CallJournal, CallRefused
+from sidecar.recorder.recording import journal
+from sidecar.recorder.recording.journal import CallJournal, CallRefused
 from sidecar.runtime.environment import HostClock
 
 

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sidecar.errors import StoreError
+from sidecar.base.errors import StoreError
 from sidecar.runtime.agent_state.runs import Run, Runs
 from sidecar.runtime.agent_state.traces import TraceReservations
 

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from bridge.calls.stored.ledger import CallLedger
-from sidecar.recording.driver import StepDrivers
+from sidecar.recorder.recording.driver import StepDrivers
 
 
 @pytest.mark.parametrize("doubt", [None, {}, {"of": "session"}])

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 import h11
 import pytest
 
-from sidecar.proxy.messages import UpstreamFailed
-from sidecar.proxy.outbound.upstream import _Link
+from sidecar.recorder.proxy.messages import UpstreamFailed
+from sidecar.recorder.proxy.outbound.upstream import _Link
 
 END = b"0\r\n\r\n"
 

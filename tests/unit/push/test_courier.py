@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from sidecar.config.keys import KeyRing
-from sidecar.net.egress import AllowList
-from sidecar.ports import Notification
-from sidecar.push import HttpPushSender, Vault
+from sidecar.base.config.keys import KeyRing
+from sidecar.base.net.egress import AllowList
+from sidecar.base.ports import Notification
+from sidecar.relay.push import HttpPushSender, Vault
 from tests.integration.support.webhook import Receiver, receiving
 
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.config import load, validate_for_run
-from sidecar.config.keys import KeyRing
-from sidecar.errors import SecretUnreadable
-from sidecar.push import Vault
+from sidecar.base.config import load, validate_for_run
+from sidecar.base.config.keys import KeyRing
+from sidecar.base.errors import SecretUnreadable
+from sidecar.relay.push import Vault
 
 CONFIG = {"url": "https://x/secret-path", "token": "to-ken"}
 FIRST, SECOND, THIRD = "a" * 32, "b" * 40, "c" * 32

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from sidecar.records import SessionRow
-from sidecar.routing.protocol import WINDOW, BrokenSeal, TicketChecker, TicketIssuer, addresses_of
+from sidecar.base.records import SessionRow
+from sidecar.relay.routing.protocol import WINDOW, BrokenSeal, TicketChecker, TicketIssuer, addresses_of
 
 KEY, OLD = b"k" * 32, b"o" * 32
 

@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import replace
 from unittest.mock import AsyncMock, MagicMock
 
-from sidecar.config import Config
+from sidecar.base.config import Config
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup
 from sidecar.runtime.agent_state.runs import Runs

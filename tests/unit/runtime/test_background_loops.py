@@ -11,8 +11,8 @@ import pytest
 
 from bridge.consensus.quorum import VoterView
 from bridge.journal import Fence
-from sidecar.config import Config
-from sidecar.errors import StoreUnavailable
+from sidecar.base.config import Config
+from sidecar.base.errors import StoreUnavailable
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.environment import HostClock
 from sidecar.runtime.ownership.owner import OwnerTable

@@ -9,9 +9,9 @@ import pytest
 from bridge.calls.services.children import PARENT_HEADER, Parent
 from bridge.lifecycle.queue import CHILDREN, QueuedTask, QueuePage, QueueSize, at_depth
 from bridge.lifecycle.states import State
-from sidecar.config import Config
-from sidecar.errors import RpcError
-from sidecar.records import Caller
+from sidecar.base.config import Config
+from sidecar.base.errors import RpcError
+from sidecar.base.records import Caller
 from sidecar.runtime.recovery.dequeuer import Dequeuer
 from sidecar.runtime.scheduling.backlog import CHILDREN_EXTRA
 from sidecar.runtime.scheduling.scheduler import AgentSlots

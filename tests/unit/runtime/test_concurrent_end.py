@@ -14,9 +14,9 @@ from bridge.a2a.protocol.faults import A2AFault
 from bridge.consensus.quorum import VoterView
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.jsontext import write
-from sidecar.config import load
-from sidecar.errors import RpcError
-from sidecar.records import Caller, HandoffRow, KeyRow, SendCall, TaskView
+from sidecar.base.config import load
+from sidecar.base.errors import RpcError
+from sidecar.base.records import Caller, HandoffRow, KeyRow, SendCall, TaskView
 from sidecar.runtime.agent_state.lookups import redirect_first_message
 from sidecar.runtime.journals.streams import StreamHub
 from sidecar.runtime.ownership.owner import OwnerTable

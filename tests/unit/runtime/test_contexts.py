@@ -7,8 +7,8 @@ from types import SimpleNamespace
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
-from sidecar.errors import StoreUnavailable
-from sidecar.records import Caller, TaskView
+from sidecar.base.errors import StoreUnavailable
+from sidecar.base.records import Caller, TaskView
 from sidecar.runtime.agent_state.local_agent import AgentProcess
 from sidecar.runtime.agent_state.lookups import ContextLookup
 from sidecar.runtime.journals.bindings import CACHE_SIZE, Binding, BindingCache

@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 
 from bridge.lifecycle.recovery import DeadLetter, Resume, Wait
 from bridge.lifecycle.restarts import ALONE_MAX_S
-from sidecar.config import Config
+from sidecar.base.config import Config
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.recovery.crashes import FORGET_S, RECHECK_MS, CrashGuard
 

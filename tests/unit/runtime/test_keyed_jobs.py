@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sidecar.errors import StoreUnavailable
+from sidecar.base.errors import StoreUnavailable
 from sidecar.runtime.recovery import scanner as module
 from sidecar.runtime.recovery.scanner import AT_ONCE, PAUSE_S, KeyedJobRunner
 

@@ -11,8 +11,8 @@ import pytest
 from bridge.calls.identity.attribution import RUN_HEADER
 from bridge.journal import Fence
 from bridge.lifecycle.handoff import Handoff
-from sidecar.errors import StoreUnavailable
-from sidecar.proxy.admission.attribution import Attribution
+from sidecar.base.errors import StoreUnavailable
+from sidecar.recorder.proxy.admission.attribution import Attribution
 from sidecar.runtime.agent_state.runs import Run, Runs, token_of_run
 from sidecar.runtime.journals import journal as journals
 from tests.unit.bridge.steps.test_attribution import prompt

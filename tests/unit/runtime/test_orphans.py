@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bridge.consensus.quorum import VoterView
 from bridge.journal import Fence, Tip
-from sidecar.records import HandoffRow
+from sidecar.base.records import HandoffRow
 from sidecar.runtime.recovery.scanner import OrphanTracker
 
 

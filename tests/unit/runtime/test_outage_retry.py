@@ -9,9 +9,9 @@ from unittest.mock import Mock
 from bridge.journal import Draft, Fence, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
-from sidecar.errors import StoreUnavailable
+from sidecar.base.errors import StoreUnavailable
+from sidecar.base.util import background
 from sidecar.runtime.journals.journal import OwnedJournal
-from sidecar.util import background
 from tests.unit.runtime.parts import Parts
 from tests.unit.runtime.test_new_journal import BODY, TASK
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sidecar.errors import StoreUnavailable
+from sidecar.base.errors import StoreUnavailable
 from sidecar.runtime.outages import caller_hung_up, waiting_out_outages
 
 

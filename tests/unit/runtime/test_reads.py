@@ -10,8 +10,8 @@ import pytest
 
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from bridge.jsontext import write
-from sidecar.errors import StoreUnavailable
-from sidecar.records import Caller, ListQuery, TaskView
+from sidecar.base.errors import StoreUnavailable
+from sidecar.base.records import Caller, ListQuery, TaskView
 from sidecar.runtime.ownership.owner import OwnerTable
 from sidecar.runtime.requests import reads
 from sidecar.runtime.requests.reads import TaskQueries

@@ -8,9 +8,9 @@ from bridge.journal import Draft, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.recovery import BoundRun, Limits
-from sidecar.errors import StoreError
-from sidecar.proxy.admission import attribution
-from sidecar.recording.journal import CallRefused
+from sidecar.base.errors import StoreError
+from sidecar.recorder.proxy.admission import attribution
+from sidecar.recorder.recording.journal import CallRefused
 from sidecar.runtime.agent_state import refused_runs
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.runs import Runs, Zombie, token_of_run

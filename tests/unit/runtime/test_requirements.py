@@ -5,9 +5,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from sidecar.base.config import load
+from sidecar.base.errors import PeerUnavailable, RequirementUnmet
 from sidecar.cluster.requirements import RequirementExchange
-from sidecar.config import load
-from sidecar.errors import PeerUnavailable, RequirementUnmet
 from sidecar.runtime.requirements import GroupRequirement
 
 JWT = {"auth.mode": "jwt"}

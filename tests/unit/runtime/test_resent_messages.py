@@ -10,7 +10,7 @@ import pytest
 from bridge.consensus.quorum import VoterView
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.lifecycle.envelope import MessageKey
-from sidecar.records import HandoffRow, KeyRow
+from sidecar.base.records import HandoffRow, KeyRow
 from sidecar.runtime.journals.streams import StreamHub
 from sidecar.runtime.requests.intake import _sent
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from bridge.lifecycle.recovery import Limits
-from sidecar.config import load
+from sidecar.base.config import load
 from sidecar.runtime.recovery.scanner import SituationBuilder
 from tests.unit.runtime.parts import Parts
 

@@ -6,7 +6,7 @@ import pytest
 
 from bridge.journal import Entry, Kind
 from bridge.lifecycle import answered
-from sidecar.errors import RpcError
+from sidecar.base.errors import RpcError
 from sidecar.runtime.journals.streams import StreamHub, input_label
 from tests.unit.bridge.support.journals import TASK, journal
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from sidecar.config import LogOptions
-from sidecar.telemetry.logs import configure
+from sidecar.base.config import LogOptions
+from sidecar.base.telemetry.logs import configure
 
 log = logging.getLogger("sidecar.test")
 

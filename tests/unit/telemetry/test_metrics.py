@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 from pathlib import Path
 
-from sidecar.telemetry.metrics import COUNTERS, TIMES
+from sidecar.base.telemetry.metrics import COUNTERS, TIMES
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -34,5 +34,5 @@ def test_names_are_declared_where_used_and_used_where_declared() -> None:
                 unknown.append(
                     f"{path.relative_to(ROOT)}:{node.lineno}: {first.value} {sorted(map(str, labels_used))}"
                 )
-    assert not unknown, "declare these in sidecar/telemetry/metrics.py:\n" + "\n".join(unknown)
+    assert not unknown, "declare these in sidecar/base/telemetry/metrics.py:\n" + "\n".join(unknown)
     assert {metric.name for metric in COUNTERS + TIMES} <= used, "a dashboard must not show what nobody counts"

@@ -5,8 +5,8 @@ import os
 
 import pytest
 
-from sidecar.telemetry import export
-from sidecar.telemetry.tracing import tracing_of
+from sidecar.base.telemetry import export
+from sidecar.base.telemetry.tracing import tracing_of
 
 ENDPOINT, PROTOCOL = "OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_PROTOCOL"
 HTTP, GRPC = ["otlp_proto_http"], ["otlp_proto_grpc"]

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from bridge.calls.stored.ledger import CallLedger
-from sidecar.config import load
-from sidecar.errors import ConfigError
+from sidecar.base.config import load
+from sidecar.base.errors import ConfigError
 from sidecar.tools.regression import barrier, namespace
 from sidecar.tools.regression.containment import Containment
 

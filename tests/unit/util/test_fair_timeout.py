@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from sidecar.util.background import fair_timeout
+from sidecar.base.util.background import fair_timeout
 
 
 async def test_work_that_needs_a_few_turns_of_a_stalling_loop_gets_them():

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sidecar.util.row_search import has_secret
-from sidecar.util.secret_search import SecretSearch
+from sidecar.base.util.row_search import has_secret
+from sidecar.base.util.secret_search import SecretSearch
 
 KEY, KNOWN = "sk-proj-4fT9aa81bC2dE3fG4hI5", ("password=tr0ub&4/dor", "password=481516234299")
 TEXTS = (

@@ -14,12 +14,12 @@ from pathlib import Path
 import pytest
 
 from bridge.workspace.tree import Exclusions
-from sidecar.agent_side import writers
-from sidecar.config import load, validate_for_run
-from sidecar.errors import ConfigError, WorkspaceError
-from sidecar.workspace import directory as engine
-from sidecar.workspace.directory import Directory
-from sidecar.workspace.marker import Marker, Notes
+from sidecar.base.config import load, validate_for_run
+from sidecar.base.errors import ConfigError, WorkspaceError
+from sidecar.host.agent_side import writers
+from sidecar.host.workspace import directory as engine
+from sidecar.host.workspace.directory import Directory
+from sidecar.host.workspace.marker import Marker, Notes
 
 NAMES = ["a", "b", ".git", "-rf", "with space", "line\nbreak", "100%", "é", "..."]
 NAMES += ["\udcff"] if sys.platform == "linux" else []

@@ -5,10 +5,10 @@ from contextlib import closing
 import pytest
 
 from bridge.workspace.tree import Exclusions
-from sidecar.agent_side.client import AgentSideClient
-from sidecar.config import load
-from sidecar.errors import ConfigError, WorkspaceError
-from sidecar.workspace.directory import Directory, is_copy
+from sidecar.base.config import load
+from sidecar.base.errors import ConfigError, WorkspaceError
+from sidecar.host.agent_side.client import AgentSideClient
+from sidecar.host.workspace.directory import Directory, is_copy
 
 
 @pytest.fixture

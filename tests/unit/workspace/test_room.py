@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from bridge.workspace.tree import Exclusions
-from sidecar.workspace import room
-from sidecar.workspace.directory import Directory
+from sidecar.host.workspace import room
+from sidecar.host.workspace.directory import Directory
 
 pytestmark = pytest.mark.skipif(shutil.which("git") is None, reason="needs git")
 

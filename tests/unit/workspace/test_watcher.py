@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.workspace import directory as engine
-from sidecar.workspace.directory import Directory
-from sidecar.workspace.watcher import Watcher
+from sidecar.host.workspace import directory as engine
+from sidecar.host.workspace.directory import Directory
+from sidecar.host.workspace.watcher import Watcher
 from tests.unit.workspace.test_directory import EXCLUDED, edit
 
 EAGER = {"WATCHED_MIN": 0, "SETTLED_MIN": 0, "CLOCK_TICK_NS": -(10**9), "COARSE_TICK_NS": -(10**9)}

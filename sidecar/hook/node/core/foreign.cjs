@@ -1,5 +1,5 @@
 // @ts-check
-// Tells the work of another user's request, which is no task's; see `sidecar/proxy/admission/foreign.py`.
+// Tells the work of another user's request, which is no task's; see `sidecar/recorder/proxy/admission/foreign.py`.
 'use strict';
 
 const proxy = require('./proxy.cjs');

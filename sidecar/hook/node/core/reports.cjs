@@ -1,6 +1,6 @@
 // @ts-check
 // Reports a use to the sidecar's gate before it happens, and remembers the answer. The hook exempts nothing.
-// `sidecar/proxy/admission/gate.py` describes the requests and the answers.
+// `sidecar/recorder/proxy/admission/gate.py` describes the requests and the answers.
 'use strict';
 
 const { realpathSync } = require('node:fs');

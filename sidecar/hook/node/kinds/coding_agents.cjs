@@ -1,6 +1,6 @@
 // Tells the sidecar when a coding agent that this process has started is killed by another process.
 //
-// `sidecar/proxy/commands/coding_agents.py` describes the files that name such children.
+// `sidecar/recorder/proxy/commands/coding_agents.py` describes the files that name such children.
 'use strict';
 
 const { ChildProcess } = require('node:child_process');

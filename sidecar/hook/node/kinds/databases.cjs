@@ -1,4 +1,4 @@
-// A run's side of the conversation about its databases. `sidecar/proxy/kinds/transactions.py` describes the requests, and
+// A run's side of the conversation about its databases. `sidecar/recorder/proxy/kinds/transactions.py` describes the requests, and
 // `_dhp_hook/database/databases.py` and `statements.py` are the same for Python.
 'use strict';
 

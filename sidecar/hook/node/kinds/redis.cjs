@@ -1,5 +1,5 @@
 // @ts-check
-// Makes a Redis client's commands a step. `sidecar/proxy/kinds/redis.py` describes the frames.
+// Makes a Redis client's commands a step. `sidecar/recorder/proxy/kinds/redis.py` describes the frames.
 //
 // All tasks share a connection. Each run's commands take turns on it, so they keep their order and wait for no other run.
 'use strict';

@@ -1,5 +1,5 @@
 // Covers nodemailer's SMTP transports. Each mail is a step, with its connection and its login.
-// `sidecar/proxy/kinds/mail.py` describes the frames.
+// `sidecar/recorder/proxy/kinds/mail.py` describes the frames.
 'use strict';
 
 const { Readable } = require('node:stream');

@@ -1,6 +1,6 @@
 """The kinds of frame of a step that this process carries out.
 
-``sidecar/proxy/kinds/functions.py`` explains them.
+``sidecar/recorder/proxy/kinds/functions.py`` explains them.
 """
 
 # To the sidecar.

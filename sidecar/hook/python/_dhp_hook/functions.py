@@ -1,4 +1,4 @@
-"""Makes the call of a ``@recorded`` function a recorded call. ``sidecar/proxy/kinds/functions.py`` has the frames.
+"""Makes the call of a ``@recorded`` function a recorded call.
 
 The decorator imports this module at a function's first call. ``Recorded`` is their interface across releases.
 """

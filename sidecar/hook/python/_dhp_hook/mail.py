@@ -1,4 +1,4 @@
-"""Makes a mail a recorded call. ``sidecar/proxy/kinds/mail.py`` describes the frames."""
+"""Makes a mail a recorded call. ``sidecar/recorder/proxy/kinds/mail.py`` describes the frames."""
 
 from __future__ import annotations
 

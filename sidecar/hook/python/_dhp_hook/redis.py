@@ -1,4 +1,4 @@
-"""Makes a Redis client's commands a recorded call. ``sidecar/proxy/kinds/redis.py`` describes the frames."""
+"""Makes a Redis client's commands a recorded call; see ``sidecar/recorder/proxy/kinds/redis.py``."""
 
 from __future__ import annotations
 

@@ -17,8 +17,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from sidecar import failpoints
-from sidecar.supervisor import command
+from sidecar.base import failpoints
 from sidecar.tools.chaos.workers.notes import (
     BANK,
     BEGUN,
@@ -46,6 +45,7 @@ from sidecar.worker import (
     dispatch,
     status,
 )
+from sidecar.worker.supervisor import command
 
 STEP_S: Final = 0.02
 IDLE_S: Final = 0.02

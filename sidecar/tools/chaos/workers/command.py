@@ -10,10 +10,10 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from sidecar.base.util.command_line import CommandParser, Parser, ended, positive, print_line
 from sidecar.tools.chaos import rounds
 from sidecar.tools.chaos.rounds import Json
 from sidecar.tools.chaos.workers.plan import Plan
-from sidecar.util.command_line import CommandParser, Parser, ended, positive, print_line
 
 NAME: Final = "dhp-chaos"
 PROGRESS_EVERY_S = 10.0

@@ -23,7 +23,7 @@ from sidecar.tools.chaos.workers.notes import BEGUN, ENDED, JOBS, NOTES, STORE, 
 from sidecar.tools.chaos.workers.plan import Job, Kill, Plan
 
 CHILD_MODULE: Final = "sidecar.tools.chaos.workers.child"
-IMPORTED: Final = (CHILD_MODULE, "sidecar.store.sqlite.backend", "sidecar.supervisor.watch", "jsonschema")
+IMPORTED: Final = (CHILD_MODULE, "sidecar.store.sqlite.backend", "sidecar.worker.supervisor.watch", "jsonschema")
 DUE_S: Final = 3.0
 POLL_S: Final = 0.01
 SETTLE_TIMEOUT_S: Final = 60.0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from sidecar import failpoints
+from sidecar.base import failpoints
 from sidecar.worker import Ended, Store, dispatch, recover
 
 

@@ -12,8 +12,8 @@ from bridge.consensus.quorum import Append, Appended, Claim, Refused, VoterView,
 from bridge.consensus.takeover import decide_takeover
 from bridge.journal import Entry
 from bridge.lifecycle.work import IDLE_STATES
-from sidecar.errors import StoreUnavailable
-from sidecar.records import TaskView
+from sidecar.base.errors import StoreUnavailable
+from sidecar.base.records import TaskView
 
 _SESSIONS = itertools.count(1)
 

@@ -12,10 +12,10 @@ from pathlib import Path
 import httpx
 from starlette.applications import Starlette
 
-from sidecar.api.http import WorkerApi
-from sidecar.net.server import bind, server
+from sidecar.base.net.server import bind, server
 from sidecar.ops.operators import Operators
 from sidecar.testing.processes import SidecarProcess, free_port
+from sidecar.worker.api.http import WorkerApi
 
 
 @contextmanager

@@ -6,7 +6,7 @@ import time
 from typing import ClassVar
 
 from bridge.consensus.quorum import Append, Appended, Claim, Refused
-from sidecar.records import TaskView
+from sidecar.base.records import TaskView
 from tests.contract.worker.support.memory import MemoryVoter, SharedState
 
 SHELF, CARELESS = SharedState(), SharedState()

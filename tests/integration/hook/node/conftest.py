@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sidecar.net.certs import Authority
+from sidecar.base.net.certs import Authority
 from sidecar.testing.processes import free_port
 from tests import runtimes
 from tests.frameworks.environments import node_modules

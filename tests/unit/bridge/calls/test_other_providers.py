@@ -8,7 +8,7 @@ from bridge.calls.content.answers import AnswerReader
 from bridge.calls.identity.keys import CallContext, CallRules, describe
 from bridge.calls.services.apis import Api, classify
 from bridge.calls.spend import Cost, cost_of, is_paid_for, meter_of, resembles_model_call, route_of, usage_reader
-from sidecar.telemetry.prices import list_price
+from sidecar.base.telemetry.prices import list_price
 
 MESSAGES = [{"role": "user", "content": "hi"}]
 CHAT = {"model": "gpt-4o", "messages": MESSAGES}

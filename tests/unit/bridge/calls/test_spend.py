@@ -16,7 +16,7 @@ from bridge.calls.spend import (
     unmetered,
 )
 from bridge.journal import NO_FENCE, Entry, Kind
-from sidecar.telemetry.prices import list_price
+from sidecar.base.telemetry.prices import list_price
 
 JUNE_2025 = 1_750_000_000_000
 METER = {"model": "m", "host": "", "cached": [0, 0]}

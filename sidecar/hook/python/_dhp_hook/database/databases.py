@@ -1,4 +1,4 @@
-"""A run's requests about its databases. ``sidecar/proxy/kinds/transactions.py`` describes them.
+"""A run's requests about its databases. ``sidecar/recorder/proxy/kinds/transactions.py`` describes them.
 
 The coroutines here and in ``transactions`` serve blocking drivers too: see ``loops``.
 """

@@ -1,6 +1,6 @@
 """Tells the sidecar when a coding agent that this process has started is killed by another process.
 
-``sidecar.proxy.commands.coding_agents`` describes the files that name such children.
+``sidecar.recorder.proxy.commands.coding_agents`` describes the files that name such children.
 """
 
 from __future__ import annotations

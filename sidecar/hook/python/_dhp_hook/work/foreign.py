@@ -1,4 +1,4 @@
-"""Tells the work of another user's request, which is no task's; see ``sidecar/proxy/admission/foreign.py``.
+"""Tells another user's request from a task's work; see ``sidecar/recorder/proxy/admission/foreign.py``.
 
 That covers what the request awaits, or hands directly to a thread. A loop or a timer that it has started may go on
 to work for a task, and so counts as code without a run.
