@@ -23,6 +23,8 @@ HEADERS = {"A2A-Version": "1.0", "A2A-Extensions": EXTENSION}
 ENDED = ("COMPLETED", "CANCELED", "FAILED", "REJECTED")
 KILLS_MAX = 3
 """Five crashes make a dead letter."""
+GO_ON_IF_DONE = ("stored_session", "open_question")
+"""For these questions, ``not_done`` would only try the same again."""
 POLL_S = 0.1
 HOLD_S = 20
 ANSWER_S = {"heartbeat": 0.2, "poll": 0.1}
@@ -521,6 +523,9 @@ class Trial:
                     for task in (each for each in self.tasks.values() if each.id == review["task"]):
                         await self._answer(task, review)
 
+    def _has_unawaited_work(self, task):
+        return any(oracle.UNAWAITED.search(at) and self.task_of(at) is task for at in self.spans)
+
     async def _answer(self, task, review):
         """Answers an allowed review from the services' records, and lets a task go on if it names no call.
 
@@ -544,10 +549,12 @@ class Trial:
         for step, words in self._doubted[key].items():
             if len(words) == 1 and "doubted" in words[0]:
                 truths[step] = keys.truth(words[0], stored, self.words)
+            elif not words and review["reason"] == "unknown_origin" and not self._has_unawaited_work(task):
+                truths[step] = []  # its request is not stored, but it can only be another task's
             elif step.startswith("call-"):
                 truths[step] = _truth(task, words, answers)
             elif step:
-                truths[step] = []
+                truths[step] = [None] if step in GO_ON_IF_DONE else []
         order = {"task": task.id, "action": "fail", "why": "the operator cannot tell", "by": "generator"}
         if all(each is not None for each in truths.values()):
             done = {step: each[0] for step, each in truths.items() if each}
