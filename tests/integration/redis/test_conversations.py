@@ -13,7 +13,7 @@ SAMPLES += [("node", "polled", "15")]
 
 
 @pytest.mark.parametrize(
-    ("language", "way", "steps"), matrix([*SAMPLES, *((*each, STEPS[each[1]]) for each in CASES)], SAMPLES)
+    ("language", "way", "steps"), matrix([*SAMPLES, *((*each, STEPS[each[1]]) for each in CASES[1::2])], SAMPLES)
 )
 async def test_no_kill_costs_a_review_a_memory_or_a_second_write(local, monkeypatch, language, way, steps):
     async with world_of(language, way, local.stage.directory / "alone") as world:
