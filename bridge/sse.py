@@ -1,4 +1,4 @@
-"""Splits server-sent events into frames. Chunks may end anywhere, even inside a CRLF, and the time is linear.
+"""Splits server-sent events into frames. It takes linear time, and a chunk may end anywhere, even in a CRLF.
 
 It follows the WHATWG rules: LF, CR and CRLF, comments, a byte order mark, and data on several lines. Every byte of
 a stream is in exactly one frame, so a relay that sends each frame's ``raw`` changes nothing.
@@ -60,10 +60,10 @@ class Frame:
 
 
 class LineSplitter:
-    """Splits chunks into lines. A line that ends in CR is complete, because no LF may ever follow.
+    """Splits chunks into lines. A line that ends in CR is returned at once, because an LF might never follow.
 
     Attributes:
-        unfinished: the line whose end has not come.
+        unfinished: the start of a line whose end has not arrived.
         after_cr: the last line has ended in CR. An LF that follows belongs to it, and is skipped.
     """
 
@@ -113,7 +113,7 @@ class Splitter:
             if lines:
                 lines[-1] += b"\n"
                 self._lines_bytes += 1
-            else:  # a client may wait for this byte before it takes the event
+            else:  # a client may wait for this byte before it dispatches the event
                 frames.append(Frame([b"\n"]))
         new = self._splitter.feed(chunk)
         if self._at_start and new:

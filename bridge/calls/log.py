@@ -46,7 +46,7 @@ class CallRow:
         problem: the reason why it has no stored answer, or "".
         cost: the cost of a paid call, or the cost that a replay has saved; else None.
         miss: the ``nearest`` recording and the ``paths`` that differ from it.
-        outdated: the calls whose recordings were given up at this one, because its instructions are new.
+        outdated: the calls that are no longer replayed, because this call has new instructions.
     """
 
     entry: int

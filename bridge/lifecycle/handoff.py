@@ -136,7 +136,7 @@ class Handoff:
 
     @property
     def binding(self) -> Bound:
-        """Where the newest run is, according to ``bound``."""
+        """The agent, ids and process of the newest run, from ``bound``."""
         return Bound.of(self.bound or {})
 
     @property
@@ -391,7 +391,7 @@ def _call(handoff: Handoff, entry: Entry, body: Body) -> None:
     handoff.coverage.on_call(body)
     if phase in (CallPhase.CONTENT, CallPhase.FILES):  # snapshots have their own limit, which fails no task
         handoff.exempt += len(entry.body or b"")
-    elif phase == CallPhase.FORK:  # nor do the entries that a fork has copied count
+    elif phase == CallPhase.FORK:  # the entries that a fork has copied do not count towards the limit
         handoff.exempt = max(handoff.exempt, handoff.size)
     elif phase == CallPhase.INTENT:  # a rate limiter may count in Redis before it turns a request away
         handoff.called |= body.get("kind") != StepKind.REDIS

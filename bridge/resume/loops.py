@@ -9,8 +9,8 @@ secrets were left out of ``request``. The encrypted member ``exact`` then has th
 It is ``other`` for a call that is no part of a conversation. A turn with a call whose checkpoint is ``missing``
 has no loops. ``signed`` and ``spliced`` are as in ``ModelCall``.
 
-Release 0.6.0 stored requests only without their secrets, and did not journal in which round something unrecorded
-was used. Its loops give calls their places, but are neither resumed nor spliced.
+Release 0.6.0 stored only redacted requests, and did not journal the round of an unrecorded use. So a loop that it
+recorded is matched by place, but is neither resumed nor spliced.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from bridge.resume.transcript import PREFIX_MEMBERS, Item, Transcript, operation
 from bridge.steps.records import is_within
 
 _VALUE: Final = re.compile(r"\d+\.\d+|[\w-]+")
-"""A duration's digits are no values of their own."""
+"""A decimal number or a word. A number such as 1.25 is one value, so that its parts are not taken for ids."""
 _DISTINCT_MIN: Final = 3
 
 
@@ -145,10 +145,10 @@ def continues_job(task: TaskLoops, loop: Loop, request: Transcript) -> bool:
 
 
 def differ_in_instructions(paths: Sequence[str], request: Transcript) -> bool:
-    """Returns whether the places in which a request differs from a recording are all in its system prompt.
+    """Returns whether the JSON paths at which a request differs from a recording are all in its system prompt.
 
-    This needs only the recording's outline, so it serves where no request is stored, or where a deploy has
-    rewritten the instructions of a call without tools.
+    This needs only the recording's outline. So it also works for calls that have no place: those whose request
+    is not stored, and those without tools whose instructions a deploy has rewritten.
     """
     body = "$.request" if request.wrapper else "$"
     items = [f"{request.member}[{index}]" for index in range(request.start)]
@@ -171,7 +171,7 @@ def _may_open(loop: Loop, first: Transcript, request: Transcript) -> bool:
         # An application may go on from the rounds that it has stored.
         return any(reply.is_proved_by(item) for reply in loop.replies for item in request.last_round)
     if _is_midway(first, loop.message) and not _is_midway(request, loop.message):
-        return False  # new instructions have split a loop, and this is its later part
+        return False  # new instructions have split a loop, and a first request must not open its later part
     if first.tools:
         return True
     if loop.uses_tools:

@@ -455,7 +455,7 @@ class History:
         self._placed[call.key] = recording
 
     def unsettled(self) -> list[int]:
-        """Returns the unused recordings after the last question, and after the last effect that is still due."""
+        """Returns the unused recordings that come after both the last question and the last unreplayed effect."""
         last = max([self.before_question, *(effect.call for effect in self.unused_effects())])
         return [call for call in self._open if call > last and self.run and self.unused_by_others(call)]
 
@@ -556,7 +556,7 @@ class History:
             each.replaced |= recording.call < each.call <= recording.encloses and not each.effect.guarded
 
     def outdate(self, calls: Collection[int]) -> None:
-        """Keeps recordings from being expected or replayed, because the run has left the path to them."""
+        """Keeps recordings from being expected or replayed, because the run has new instructions."""
         for each in filter(None, map(self._open.get, calls)):
             each.replaced = True
 

@@ -34,7 +34,7 @@ class Step(NamedTuple):
         reattaches: sending it again can continue an earlier try, in place of an idempotency key.
         is_optional: it is a read that a client may answer from its cache, so any run may make it or leave it out.
         has_cursor: as such, it continues an earlier answer, and only that answer's session may understand it.
-        keys_without: returns its keys without these fresh texts of earlier runs.
+        keys_without: returns its keys without fresh values, given the fresh texts of earlier runs.
         parent: the live step that makes it, or 0. Replaying that step uses this one up.
         text: returns its content, to search for ids.
         path: an HTTP request's label with its whole path, which may hold a secret.

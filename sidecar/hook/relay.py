@@ -46,15 +46,15 @@ INTERNAL_ERROR = -32603
 class Frame(bytes, Enum):
     """The kind of a frame between a relay and the sidecar. A frame is one line that begins with this byte."""
 
-    CLIENT = b"c"  # a line from or for the client; one from it begins with its run and its fresh values
-    SERVER = b"s"  # a line from or for the server
+    CLIENT = b"c"  # a line to or from the client; the relay prefixes the run and its fresh values
+    SERVER = b"s"  # a line to or from the server
     # From the relay:
-    GREETING = b"i"  # its state as it connects
+    GREETING = b"i"  # the relay's state, sent when it connects
     NAME = b"n"  # the name that the server reports
     CLOSED_BY_AGENT = b"z"
     AGENT_GONE = b"g"
     SERVER_ENDED = b"q"
-    # For the relay:
+    # To the relay:
     TASKS = b"t"  # the tasks that have used the server
     END_SERVER = b"x"
 
@@ -203,7 +203,7 @@ class Relay:
                 self._converse()
             except PermissionError:
                 _write(
-                    2, b"dhp-sidecar: MCP over stdio is not protected: give exec the sidecar's record.directory\n"
+                    2, b"dhp-sidecar: MCP over stdio is not protected: the sidecar has refused the connection\n"
                 )
                 self._reachable.set()
                 return

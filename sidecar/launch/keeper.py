@@ -3,8 +3,8 @@
 The sidecar's frames (``sidecar.host.agent_side.orders``) are pickled, each after its length. The keeper's are
 lines of JSON, and begin with a ``process.Hello``.
 
-Under ``run --``, the connection is the standard input. The kernel closes
-it however the sidecar ends, and the keeper then kills the agent.
+Under ``run --``, the connection is the keeper's standard input. The kernel closes it when the sidecar ends for any
+reason, and the keeper then kills the agent.
 
 Only the keeper sees when the agent's last process ends, so it notes that time in the workspaces' state directory.
 """

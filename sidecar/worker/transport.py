@@ -29,7 +29,7 @@ FilePath = str | os.PathLike[str]
 
 
 class Runner3:
-    """dhp-protocol's pair of a store and a worker's id, which calls the worker API and may be passed to ingest.
+    """A store and a worker's id, as in dhp-protocol. Its methods call the worker API.
 
     Args:
         root: the store to open, unless ``store`` is given.

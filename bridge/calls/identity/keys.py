@@ -228,7 +228,10 @@ class Call:
         return repr([self.address, self.headers, body, varying if is_hidden else ()])
 
     def keys_without(self, earlier: Collection[str]) -> set[str]:
-        """Returns the loose keys that earlier runs may have stored for it; see ``key_without_fresh``."""
+        """Returns this call's keys without fresh values, as earlier runs may have stored them.
+
+        ``earlier`` is as in ``key_without_fresh``.
+        """
         return {key_without_fresh(self), key_without_fresh(self, earlier)}
 
 

@@ -25,7 +25,7 @@ MEMBERS: Final = {
 
 _ROUTING = re.compile(r"(.+-)?(affinity|routing-hint)(-id|-key)?")
 _OF_CLI = re.compile(r"x-(claude-code|codex|opencode|gemini-api-privileged)-.+")
-"""A CLI sends its whole conversation each time, whatever session these headers name."""
+"""The headers of coding CLIs. Each request has the whole conversation, so their session ids do not count."""
 _SESSION = re.compile(r"(.+[-_])?(session|conv|conversation|thread|task|turn|message|user_prompt)[-_]id")
 _WHOLE_ITEMS = re.compile(r"message|(function|custom_tool)_call(_output)?")
 _CONTENT: Final = frozenset({"content", "arguments", "input", "output"})
@@ -36,7 +36,7 @@ _RESULT_TYPES: Final = ("tool_result", "function_call_output", "custom_tool_call
 
 
 def steady_headers(headers: Mapping[str, str], *, is_stateless: bool) -> dict[str, str]:
-    """Returns a model call's headers without routing ids, and for ``apis.is_stateless`` without session ids."""
+    """Returns a model call's headers without routing ids, and without session ids if the server keeps no state."""
     is_stateless = is_stateless or any(map(_OF_CLI.fullmatch, headers))
     volatile = (_ROUTING, _OF_CLI, _SESSION) if is_stateless else (_ROUTING,)
     return {name: value for name, value in headers.items() if not any(form.fullmatch(name) for form in volatile)}
@@ -63,7 +63,7 @@ def _without(value: Json, name: str, *rest: str) -> Json:
 
 
 def _refers_to_stored_items(body: Json) -> bool:
-    """Whether the provider has a part of the conversation, so that an id may stand for content."""
+    """Whether the provider stores part of the conversation, so that an id may stand for content."""
     items = body["input"] if isinstance(body.get("input"), list) else ()
     return bool(body.get("previous_response_id") or body.get("conversation") or selected(items, _is_reference))
 
@@ -86,7 +86,7 @@ def _without_sessions(members: Json) -> Json:
 
 
 class _Renaming:
-    """Numbers the tool calls of one request. It follows only the protocols' own members, never a tool's data."""
+    """Replaces the ids of one request's tool calls with numbers. It never changes a tool's own data."""
 
     def __init__(self) -> None:
         self._numbers: dict[str, str] = {}

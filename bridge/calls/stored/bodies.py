@@ -1,6 +1,6 @@
 """The bodies of the ``call`` entries that make up a step, as records. ``ledger`` lists all phases.
 
-Each field is the member of that name. A missing member has its default.
+Each field holds the body's JSON member of the same name, or its default if the member is missing.
 """
 
 from __future__ import annotations
@@ -21,13 +21,14 @@ class Miss(NamedTuple):
 
 
 class Intent(NamedTuple):
-    """An ``intent`` or ``held`` entry. ``bridge.steps.records.Recording`` explains the members that it keeps.
+    """An ``intent`` or ``held`` entry. ``bridge.steps.records.Recording`` explains the fields not listed here.
 
     Attributes:
         call: its step: the position of that step's first entry.
         reason: why it is held.
-        replaces, retries: the earlier try of the same call that it is sent in place of, or after.
-        outdated: the recordings that no run is given any more.
+        replaces: an earlier try of the same call, in whose place this one is sent.
+        retries: an earlier try of the same call, after which this one is sent.
+        outdated: the recordings that are no longer replayed, because this call has new instructions.
         copied: in a fork, facts about the original's entry.
         child: the facts about the agent that it sends a message to.
         ids, server_ids, varying: its fresh values that the run has not journalled yet; see ``identity.fresh``.
@@ -89,17 +90,18 @@ class Result(NamedTuple):
     """An entry about the end of one try: ``answer``, ``failed``, ``replayed`` or ``delivered``.
 
     Attributes:
-        run: the run that was given it, if the entry says so.
+        run: the run that received the result, if the entry names one.
         usage: a model's input and output tokens.
-        again: the usage in the earlier ``answer`` entry of a stream that has gone on after its content was whole.
+        again: the usage that an earlier ``answer`` entry of the same stream has already counted.
         meter: see ``bridge.calls.spend``.
         omitted: why the answer is not stored.
-        late, optional: the agent had hung up, or it is a copy that no run need ask for.
+        late: the agent had hung up before the answer arrived.
+        optional: it is a copied answer that no run has to ask for.
         left_nothing: the command has changed no file.
         reason: why the try has failed.
         unknown: its effect may still have happened.
         ends: how the failure reached the agent; the entry then holds what the agent was given.
-        hides_try: it was turned away, but an earlier try that its run knows nothing of may have happened.
+        hides_try: the target refused this try, but an earlier try, unknown to this run, may have taken effect.
         failure: the replay gave the recorded failure.
         awaits_delivery: a ``delivered`` entry follows the replay once the agent has the answer.
         session, own_key, message_ids, varying, parent: those of the call that has taken the recording.
@@ -137,7 +139,7 @@ class Result(NamedTuple):
 
     @property
     def is_stored(self) -> bool:
-        """Whether the entry does not omit its answer."""
+        """Whether the entry holds its answer."""
         return self.omitted is None
 
 

@@ -1,4 +1,4 @@
-"""A call to a model. It is paid for."""
+"""A call to a model, which costs money each time it is sent."""
 
 from __future__ import annotations
 

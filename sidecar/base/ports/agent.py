@@ -166,7 +166,7 @@ class AgentLink(Protocol):
     async def effort(self, pids: Collection[int]) -> tuple[float, bool]:
         """Returns the CPU seconds of some of the agent's processes, and whether one is in a timed sleep.
 
-        Without ``pids``, these are the listeners at its port. See ``agent_side.listeners.effort_of``.
+        Without ``pids``, these are the listeners at its port. See ``host.agent_side.listeners.effort_of``.
         """
         ...
 

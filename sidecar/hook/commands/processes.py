@@ -145,7 +145,7 @@ def ancestors_of(pid: int) -> list[int]:
 
 
 def note_signal(sender: int, target: int, number: int) -> None:
-    """Stops the watch on the coding agents that a command signals; see ``proxy.commands.coding_agents``.
+    """Stops the watch on the coding agents that a command signals; see ``recorder.proxy.commands.coding_agents``.
 
     A launcher may only be passing on a signal from outside, unless it sends SIGKILL.
     """

@@ -1,4 +1,7 @@
-"""The processes and settings of the coding agents that the agent starts; see ``proxy.commands.coding_agents``."""
+"""The processes and settings of the coding agents that the agent starts.
+
+See ``recorder.proxy.commands.coding_agents``.
+"""
 
 from __future__ import annotations
 

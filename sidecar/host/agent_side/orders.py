@@ -1,4 +1,4 @@
-"""The frames that a sidecar sends to its keeper. An order goes as its type's name and its fields."""
+"""The frames that a sidecar sends to its keeper. Each is sent as its type's name and its fields."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Verdict(NamedTuple):
 
 
 class Memo(NamedTuple):
-    """Leaves state for the next sidecar with an attached keeper; see ``launch.process.Attachment``."""
+    """State that an attached keeper holds for the next sidecar; see ``launch.process.Attachment``."""
 
     memo: object
     restorer: int
@@ -44,11 +44,11 @@ class Memo(NamedTuple):
 
 
 class Terminate(NamedTuple):
-    """Has an attached keeper send SIGTERM to its command."""
+    """Tells an attached keeper to send SIGTERM to its command."""
 
 
 class Exit(NamedTuple):
-    """Ends an attached keeper with a status, after it has printed a text."""
+    """Tells an attached keeper to print ``text`` and exit with ``status``."""
 
     status: int
     text: str = ""

@@ -1,4 +1,4 @@
-"""The proxy's own paths: its CA's certificate, the hook's reports, and the steps that are no HTTP calls."""
+"""The proxy's own paths: its CA's certificate, the hook's reports, and the steps that are not HTTP calls."""
 
 from __future__ import annotations
 

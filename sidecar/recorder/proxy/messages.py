@@ -208,7 +208,7 @@ async def forward(request: Request, send: Send, reply: Reply) -> None:
 
 
 async def frames_of(body: AsyncIterator[bytes]) -> AsyncIterator[sse.Frame]:
-    """Yields the frames of an event stream, and at its end the rest, which may be empty."""
+    """Yields the frames of an event stream. The last frame holds any leftover bytes, and may be empty."""
     splitter = sse.Splitter()
     async for chunk in body:
         for frame in splitter.feed(chunk):

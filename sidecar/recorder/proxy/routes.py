@@ -221,7 +221,7 @@ class Routes:
                 403,
                 "proxy_host_not_recorded",
                 f"{origin.authority} is not in record.hosts; add it there or to the agent's NO_PROXY, or start "
-                "the agent with dhp-sidecar exec",
+                "the agent with dhp-sidecar run -- or --attach",
             )
         return Destination(origin.authority, origin.url, path, recorded=recorded)
 

@@ -92,7 +92,7 @@ class RunCommands:
         self._has_lost_orders = False  # an answer was dropped unread
         self._answers: deque[_Answer] = deque(maxlen=ANSWERS_KEPT)
         self._new_answer = asyncio.Event()
-        self._begun: set[str] = set()  # the ordered texts
+        self._begun: set[str] = set()  # the texts of the model's orders that have begun
         self._tracked: dict[tuple[int, str], tuple[str, int]] = {}  # by call and stored path: the path and time
         self._news: list[tuple[int, str]] = []
         self._gone: set[tuple[int, str]] | None = None
@@ -101,7 +101,7 @@ class RunCommands:
     # --- the model's orders -----------------------------------------------------------------------------------
 
     def note_answer(self, recording: Recording, so_far: Callable[[], tuple[str, bytes]] | None = None) -> None:
-        """Notes a model's answer that the agent gets. ``so_far`` returns a live one's type and decoded content."""
+        """Notes a model's answer that the agent gets. If it is live, ``so_far`` returns its type and content."""
         known = next((each for each in self._answers if each.recording is recording), None)
         if known is None:
             self._has_lost_orders |= len(self._answers) == ANSWERS_KEPT and self._answers[0].orders is None

@@ -28,7 +28,7 @@ class BodyParser:
 
     @property
     def excess(self) -> str:
-        """Describes the limit that a frame has passed; "" if none has. The stream cannot go on after that."""
+        """Describes the limit that a frame has exceeded; "" if none has. The stream cannot go on after that."""
         return self._sse_excess if self.is_sse else self._sizes.excess(len(self._buffer), (self._buffer,))
 
     @property

@@ -226,7 +226,7 @@ class StreamRun(Run):
 def _can_wait(content: aiohttp.StreamReader, parser: BodyParser) -> bool:
     """Returns whether a stream is intact, and its unread events are only a few pieces of artifacts.
 
-    This uses a private attribute; a test fails if it stops working.
+    This uses a private attribute of aiohttp.
     """
     if content.exception() is not None or parser.buffered:  # the parser has the start of an unknown event
         return False
@@ -248,7 +248,7 @@ async def _read_in_turn(content: aiohttp.StreamReader) -> bytes:
 def _peer_is_alive(response: aiohttp.ClientResponse) -> bool:
     """Returns whether the connection of a finished response is still open, and so the process at its other end.
 
-    A declared proxy does not count. This uses a private attribute; a test fails if it stops working.
+    A declared proxy does not count. This uses a private attribute of aiohttp.
     """
     protocol = response._protocol  # noqa: SLF001
     return "Via" not in response.headers and protocol is not None and protocol.is_connected()
@@ -258,7 +258,7 @@ def _unread_bytes(content: aiohttp.StreamReader) -> bytes:
     """Returns the unread bytes that arrived before a stream broke.
 
     aiohttp withholds them once the connection is gone, so a slow reader would lose events that the agent did send,
-    including checkpoints. This uses a private attribute; a test fails if it stops working.
+    including checkpoints. This uses a private attribute of aiohttp.
     """
     content._exception = None  # noqa: SLF001
     try:

@@ -79,7 +79,7 @@ class Front:
         await self._operations.close()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Handles one HTTP request. The server (``net.server``) passes no other kind of ASGI scope."""
+        """Handles one HTTP request. The server (``base.net.server``) passes no other kind of ASGI scope."""
         if (tracing := self._settings.tracing) is None:
             await self._http(scope, receive, send)
         else:

@@ -23,7 +23,7 @@ async def cancel_child(address: Json, task: str, timeout_s: float) -> DeliveryRe
     The agent has called this address itself, so the rules for webhooks' destinations do not apply.
 
     Args:
-        address: as ``proxy.children`` stores it.
+        address: as ``recorder.proxy.outbound.children`` stores it.
         task: the child's id, or "" if it is not known.
         timeout_s: for each request.
 

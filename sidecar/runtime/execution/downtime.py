@@ -1,7 +1,7 @@
-"""Decides whether a run that has outlived its sidecar may have met a failure that only the sidecar's death caused.
+"""Decides whether a run that has outlived its sidecar may have had calls fail while that sidecar was down.
 
-Without a keeper, an agent goes on while its proxy is down, and its calls fail. What it makes of that must not
-become the task's result, so such a run is given up, and the task runs again.
+Without a keeper, an agent goes on while its proxy is down, and its calls fail. Its reaction to those failures
+must not become the task's result, so such a run is given up, and the task runs again.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class DowntimeCheck:
         return token_of_run(self._journal.task_id, self._journal.handoff.attempts)
 
     async def before_attach(self) -> None:
-        """Finds out whether another sidecar has served the run last."""
+        """Checks whether another sidecar process was the last to serve the run."""
         env, journal, self._was_down = self._env, self._journal, False
         if env.is_supervised or not env.config.recording or not env.may_repeat(journal.handoff):
             return

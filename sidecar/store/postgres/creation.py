@@ -17,7 +17,7 @@ from __future__ import annotations
 from sidecar.store.postgres.schema import IDLING
 
 REVISION = "journal"
-"""The schema's name in ``schema_version``. Every release has had this one, and refuses any other."""
+"""The schema's name in ``schema_version``. All releases use this name, and refuse any other."""
 
 TABLES = (
     "handoffs", "entries", "tasks", "totals", "keys", "inbox", "kept", "sessions", "probes", "uptime", "followers",

@@ -1,4 +1,4 @@
-"""The columns of the tables that statements are built on. ``creation`` has the SQL of the whole schema."""
+"""The tables and columns from which SQLAlchemy builds statements. ``creation`` has the whole schema's SQL."""
 
 from __future__ import annotations
 

@@ -99,7 +99,7 @@ def prepare(database: Database) -> str:
 
 
 def create(database: Database) -> bool:
-    """Creates the schema unless it exists, and returns whether it was missing. Processes may do so at once."""
+    """Creates the schema unless it exists, and returns whether it was missing. Concurrent calls are safe."""
     url = database.url
     if revision(database, writing=True):
         present = {name for (name,) in database.run(_TABLES, schema=url.schema)}

@@ -62,7 +62,7 @@ _ALL = 1 << 31
 
 
 class DirectVoter:
-    """A ``ports.BlockingStore``, which describes the members."""
+    """The SQLite implementation of ``ports.BlockingStore``. That protocol documents the members."""
 
     def __init__(self, path: Path, files: StoreFiles, ttl_ms: int) -> None:
         self.ttl_ms = ttl_ms

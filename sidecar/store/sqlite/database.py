@@ -226,7 +226,7 @@ def check_format(path: Path) -> None:
 
 
 def check_schema(connection: Connection, path: Path) -> bool:
-    """Returns whether the database is a store. Otherwise it is empty.
+    """Returns True if the database is a store, and False if it is empty.
 
     Raises:
         StoreCorrupt: the database belongs to another program.

@@ -154,7 +154,7 @@ T = TypeVar("T")
 
 
 class Reads:
-    """The reads of ``ports.Store`` and ``StoreInspector``, which describe them.
+    """The read methods of ``ports.Store`` and ``StoreInspector``. Those protocols document them.
 
     Args:
         path: the database; it must exist.

@@ -42,7 +42,7 @@ APPLICATION_ID = 0x44485053
 """The ``PRAGMA application_id`` that distinguishes a store from another program's database."""
 
 REVISION = "idle"
-"""The schema's name in the table ``alembic_version``. Every release has had this one, and refuses any other."""
+"""The schema's name in the table ``alembic_version``. All releases use this name, and refuse any other."""
 
 SEQ_BITS = 32
 

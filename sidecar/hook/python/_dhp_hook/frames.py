@@ -1,4 +1,4 @@
-"""The kinds of frame of a step that this process carries out.
+"""The kinds of frame that the hook and the sidecar exchange while this process carries out a step.
 
 ``sidecar/recorder/proxy/kinds/functions.py`` explains them.
 """

@@ -159,7 +159,7 @@ class Progress:
 
 
 class CommandSession(LocalPerformer):
-    """One command. It also implements ``recording.commands.RunningCommand``.
+    """One command. It also implements ``recorder.recording.commands.RunningCommand``.
 
     Attributes:
         runner: the id of the process that runs and observes it, or 0.

@@ -26,7 +26,7 @@ class LoopCall:
 
     Attributes:
         place: the recording that it takes by its place, or 0.
-        outdated: the recordings that it has given up.
+        outdated: the recordings that are no longer replayed, because this call has new instructions.
         read: returns the live answer once it is whole.
     """
 
@@ -81,8 +81,9 @@ class LoopCall:
     async def take_despite_instructions(self) -> None:
         """Lets a call without a place take the one recording that differs from it only in its instructions.
 
-        Without tools, it may be a side call with another purpose. So it takes only a recording that an effect or
-        a question has followed. Otherwise its intent gives up the rest as ``outdated``, and it is no miss.
+        A call without tools may be a side call with another purpose, so it takes the recording only if an effect
+        or a question followed that. Otherwise the call is sent and does not count as a miss. Its intent then marks
+        the recordings after the last effect or question as ``outdated``.
         """
         step, request, history = self._step, self._request, self._history
         if request is None or self._requests is None:

@@ -55,13 +55,13 @@ class ToAgent(bytes, Enum):
 
     COMMITTED = b"d"
     # After ``CALL``:
-    GO = b"g"  # run it under this token
-    RECORDED = b"a"  # its recorded outcome
+    GO = b"g"  # run the function under this token
+    RECORDED = b"a"  # the function's recorded outcome
     REFUSAL = b"e"
     # Only for ``redis``:
     UNRECORDED = b"p"  # send the commands unrecorded
-    TOKENS = b"m"  # the channel gets a model's tokens; the hook sends this message and the run's further ones
-    EXECUTE = b"x"  # send these commands of the sidecar's on the same connection, and report their ``OUTCOME``
+    TOKENS = b"m"  # the channel streams a model's tokens: publish this message and the run's later ones directly
+    EXECUTE = b"x"  # send the sidecar's own commands on the same connection, and report their ``OUTCOME``
 
 
 class FunctionCall(LocalPerformer):

@@ -264,7 +264,7 @@ class Piece(NamedTuple):
 
 
 async def pieces_of(body: AsyncIterator[bytes], *, is_stream: bool) -> AsyncIterator[Piece]:
-    """Yields a stream's whole frames, or else as ``value_of``. Half an event before a break is dropped."""
+    """Yields a stream's frames, or another body's parts from ``value_of``. An event that breaks off is dropped."""
     if is_stream:
         async for frame in frames_of(body):
             yield Piece(frame.raw, frame.data, int(frame.id) if frame.id.isdigit() else None)

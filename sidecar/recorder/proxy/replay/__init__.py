@@ -1,1 +1,1 @@
-"""Finds the recording of a call that has no exact match, and turns recordings into responses."""
+"""Turns recordings into responses, and checks that a replayed secret does not leave with other content."""
