@@ -110,7 +110,7 @@ USER 10001:10001
 FROM bare AS sidecar
 LABEL org.opencontainers.image.title="dhp-sidecar" \
       org.opencontainers.image.description="A sidecar that makes A2A tasks outlive their agents" \
-      org.opencontainers.image.version="0.6.0" \
+      org.opencontainers.image.version="0.7.0" \
       org.opencontainers.image.licenses="MIT"
 COPY --from=builder /opt/dhp /opt/dhp
 COPY --from=bundle /layer /

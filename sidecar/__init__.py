@@ -6,7 +6,7 @@ This package does the I/O: sockets, disk and timers. The protocol's rules are pu
 from importlib.util import find_spec
 from pathlib import Path
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 
 def _check_bridge() -> None:

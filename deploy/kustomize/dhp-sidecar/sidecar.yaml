@@ -8,7 +8,7 @@ spec:
       enableServiceLinks: false  # a Service named dhp-sidecar would set DHP_SIDECAR_* variables
       initContainers:
         - name: dhp-sidecar
-          image: dhp-sidecar:0.6.0
+          image: dhp-sidecar:0.7.0
           restartPolicy: Always
           command: [dhp-sidecar, run]
           envFrom:

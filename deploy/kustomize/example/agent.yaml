@@ -13,7 +13,7 @@ spec:
     spec:
       containers:
         - name: writer
-          image: dhp-sidecar:0.6.0  # it also contains this example agent
+          image: dhp-sidecar:0.7.0  # it also contains this example agent
           command: [python, -m, sidecar.tools.demo.slow_writer, --pace, "0.2", --port, "9000"]
           securityContext:
             runAsNonRoot: true

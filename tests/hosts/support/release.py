@@ -10,7 +10,6 @@ from functools import cache
 
 import pytest
 
-from sidecar import __version__
 from sidecar.testing import nursery
 from tests.integration.support.forking import PRELOADED, server_with
 from tests.integration.support.processes import ROOT, Process
@@ -62,9 +61,6 @@ def checked_out(version, tmp_path_factory, parts=("sidecar", "bridge")):
             "a"
         ) as file:  # conda-forge's Python lacks what they need
             file.write("__import__('socket').TCP_NOTSENT_LOWAT = 25\n")
-    if "sidecar" in parts and version == __version__:  # tests tell the two apart by their versions
-        with (directory / "sidecar" / "__init__.py").open("a") as file:
-            file.write("__version__ += '+released'\n")
     compileall.compile_dir(directory, quiet=1)  # once, instead of in each sidecar
     return directory
 
