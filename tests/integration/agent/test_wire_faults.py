@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from sidecar.base.errors import AgentError
@@ -9,6 +11,7 @@ from sidecar.base.ports import EndKind
 from sidecar.relay.agent import AgentSettings
 from tests.integration.support.agent_link import PARAMS, Linked, drain
 from tests.integration.support.raw_agent import Exchange
+from tests.integration.support.raw_scripts import WORKING, artifact
 
 
 async def test_compressed_answers_are_refused() -> None:
@@ -37,3 +40,27 @@ async def test_an_endless_plain_answer_is_bounded_too() -> None:
         assert run.end.kind is EndKind.TOO_LARGE
         with pytest.raises(AgentError, match="too_large"):
             await link.get("t1")
+
+
+async def test_events_before_a_break_are_delivered_even_to_a_late_reader() -> None:
+    sent = asyncio.Event()
+
+    async def script(exchange: Exchange) -> None:
+        await exchange.head()
+        await exchange.event(WORKING)
+        await asyncio.sleep(0.05)
+        for number in range(100):
+            await exchange.event(artifact(str(number)))
+        exchange.writer.close()
+        sent.set()
+
+    async with Linked(script) as (link, _):
+        run = await link.start(PARAMS, {})
+        batches = run.batches()
+        assert await anext(batches) == [WORKING]
+        await sent.wait()
+        await asyncio.sleep(0.1)  # the break has been seen by now
+        rest = [event async for batch in batches for event in batch]
+        assert rest == [artifact(str(number)) for number in range(100)]
+        assert run.end is not None
+        assert run.end.kind is EndKind.BROKEN
