@@ -14,6 +14,7 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity.keys import Effect
+from bridge.calls.identity.start_values import Starts
 from bridge.calls.stored.bodies import Intent, Result
 from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, CallPhase, step_of
 from bridge.journal import Kind
@@ -65,6 +66,7 @@ class History:
         own_clients: by target and id, the MCP clients that may be the task's own; see ``Use``.
         aliases: by target, the message ids and context ids that its children know in place of this run's.
         varying: the fresh texts of earlier runs that a re-run cannot make again.
+        starts: the texts in prompts that show when a process has started.
         is_overruled: ``record.on_divergence`` has dealt with a divergence, in place of a review.
         targets: those of all recordings, used or not.
         before_question: the last step that a run had made when it asked a question, or 0.
@@ -87,6 +89,7 @@ class History:
         self.own_clients: set[tuple[str, str]] = set()
         self.aliases: dict[str, dict[str, str]] = {}
         self.varying: set[str] = set()
+        self.starts = Starts()
         self.targets: set[str] = set()
         self.is_overruled, self.last_ms, self.input_ms = False, 0, 0
         self.before_question = self._last_made = 0
@@ -251,6 +254,7 @@ class History:
             return
         self._note_earlier_run(begun)
         self.varying.update(intent.varying)
+        self.starts.apply({**intent.started})
         ids = {} if self._resumes_at else intent.ids
         for key, value in ids.items():
             self.ids.setdefault(key, value)
@@ -443,9 +447,10 @@ class History:
             return placed
         repeats = (each for each in self._repeats if call.is_retry and each.is_for(call))
         found = next(repeats, None) or self._best(call, ())
-        is_known = found is None and self.varying and any(each.label == call.label for each in self._open.values())
+        may_vary = self.varying or self.starts.earlier
+        is_known = found is None and may_vary and any(each.label == call.label for each in self._open.values())
         if is_known and call.keys_without is not None:
-            found = self._best(call, call.keys_without(self.varying))
+            found = self._best(call, call.keys_without(self.varying, self.starts.earlier))
         if found is None and call.is_retry:  # the client's time ran out just as its answer was written
             found = next((each for each in reversed(self._delivered) if each.is_for(call)), None)
         return found or (self._taken_early(call) if call.is_optional else None)

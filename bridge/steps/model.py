@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from bridge.calls.identity.fresh import Fresh
 from bridge.calls.identity.keys import Effect
+from bridge.calls.identity.start_values import Places
 from bridge.jsontext import Json
 from bridge.step_kinds import StepKind
 
@@ -34,7 +35,7 @@ class Step(NamedTuple):
         reattaches: sending it again can continue an earlier try, in place of an idempotency key.
         is_optional: it is a read that a client may answer from its cache, so any run may make it or leave it out.
         has_cursor: as such, it continues an earlier answer, and only that answer's session may understand it.
-        keys_without: returns its keys without fresh values, given the fresh texts of earlier runs.
+        keys_without: returns its keys without fresh values, given the fresh texts and starts of earlier runs.
         parent: the live step that makes it, or 0. Replaying that step uses this one up.
         text: returns its content, to search for ids.
         path: an HTTP request's label with its whole path, which may hold a secret.
@@ -59,7 +60,7 @@ class Step(NamedTuple):
     reattaches: bool = False
     is_optional: bool = False
     has_cursor: bool = False
-    keys_without: Callable[[Collection[str]], Collection[str]] | None = None
+    keys_without: Callable[[Collection[str], Sequence[Places]], Collection[str]] | None = None
     parent: int = 0
     kind: StepKind = StepKind.HTTP
     text: Callable[[], str] = str

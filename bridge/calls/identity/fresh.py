@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from base64 import urlsafe_b64decode
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -33,6 +34,8 @@ class Fresh(NamedTuple):
         drawn: the run's newest draws.
         secrets: the texts of the secret draws in the call, which are never stored in clear.
         server_ids: the ids in the call that the agent's A2A server has made, with keys like those of ``ids``.
+        start_texts: the renderings in it of readings from the start of its process; see ``start_values``.
+        start_readings: the readings that the agent's own code took then, as local times.
     """
 
     ids: Mapping[str, str] = {}
@@ -41,6 +44,8 @@ class Fresh(NamedTuple):
     drawn: Json = {}  # noqa: RUF012 - never changed
     secrets: Sequence[str] = ()
     server_ids: Mapping[str, str] = {}
+    start_texts: tuple[str, ...] = ()
+    start_readings: tuple[datetime, ...] = ()
 
     @classmethod
     def parse(cls, header: str) -> Fresh:
@@ -51,9 +56,13 @@ class Fresh(NamedTuple):
                 {key: value for key, value in found.get(name, {}).items() if _is_long(value)}
                 for name in ("ids", "server_ids")
             )
-            varying, secrets = ([*filter(_is_long, found.get(name, ()))] for name in ("varying", "secrets"))
-            is_exact = found.get("exact") is True
-            return cls(ids, varying, is_exact, object_at(found, "drawn"), secrets or (), server_ids)
+            varying, secrets, start_texts = (
+                [*filter(_is_long, found.get(name, ()))] for name in ("varying", "secrets", "start_texts")
+            )
+            return cls(
+                ids, varying, found.get("exact") is True, object_at(found, "drawn"), secrets or (), server_ids,
+                (*start_texts,), (*map(datetime.fromisoformat, found.get("start_readings", ())),),
+            )  # fmt: skip
         except (ValueError, TypeError, AttributeError, MalformedJson):
             return cls()
 

@@ -22,6 +22,7 @@ from bridge import step_kinds
 from bridge.calls.content.answers import without_ids
 from bridge.calls.content.lenient import parse_leniently
 from bridge.calls.identity import headers as known_headers
+from bridge.calls.identity import start_values
 from bridge.calls.identity.credentials import cookies_of, identity_of, shown_path
 from bridge.calls.identity.fresh import FRESH_HEADER, Fresh, masked, masked_metadata
 from bridge.calls.identity.principals import principal_of
@@ -227,12 +228,23 @@ class Call:
         body = masked_metadata(body, varying) if self.child else body
         return repr([self.address, self.headers, body, varying if is_hidden else ()])
 
-    def keys_without(self, earlier: Collection[str]) -> set[str]:
-        """Returns this call's keys without fresh values, as earlier runs may have stored them.
+    @property
+    def may_show_start(self) -> bool:
+        """Whether it is a prompt whose process has read the clock at its start."""
+        return self.api in MODELS and not self.effect and bool(self.fresh.start_texts or self.fresh.start_readings)
 
-        ``earlier`` is as in ``key_without_fresh``.
+    def keys_without(self, earlier: Collection[str], starts: Sequence[start_values.Places] = ()) -> set[str]:
+        """Returns the loose keys that earlier runs may have stored for it.
+
+        Args:
+            earlier: see ``key_without_fresh``.
+            starts: the texts that showed the starts of those runs' processes.
         """
-        return {key_without_fresh(self), key_without_fresh(self, earlier)}
+        starts = starts if self.may_show_start else ()
+        bodies = (start_values.as_recorded(self.content["body"], self.fresh, places) for places in starts)
+        sent = [replace(self, content=self.content | {"body": body}) for body in bodies]
+        keys = {key_without_fresh(call, texts) for call in (self, *sent) for texts in ((), earlier)}
+        return keys | {_digest(call.content) for call in sent}  # the key of a call that had no fresh value
 
 
 _NO_CONTEXT = CallContext()

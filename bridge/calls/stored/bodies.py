@@ -32,6 +32,7 @@ class Intent(NamedTuple):
         copied: in a fork, facts about the original's entry.
         child: the facts about the agent that it sends a message to.
         ids, server_ids, varying: its fresh values that the run has not journalled yet; see ``identity.fresh``.
+        started: see ``identity.start_values``.
         request: see ``requests``.
         checkpoint, exact, signed, spliced, has_token, has_tools: see ``bridge.resume.loops``.
         is_books: it writes only the application's bookkeeping.
@@ -70,6 +71,7 @@ class Intent(NamedTuple):
     ids: Mapping[str, str] = {}
     server_ids: Mapping[str, str] = {}
     varying: Sequence[str] = ()
+    started: Mapping[str, str] = {}
     request: Json | None = None
     checkpoint: str = ""
     exact: tuple[Any, str] | None = None

@@ -18,6 +18,7 @@ from bridge.forks.regression import OWN_JOB, REVIEWED_JOB, Comparison, Match, mc
 from bridge.jsontext import write
 from bridge.step_kinds import StepKind
 from bridge.steps.history import History
+from bridge.steps.kinds import model
 from bridge.steps.kinds.catalog import rules_of
 from bridge.steps.kinds.value import Report
 from bridge.steps.machine import EFFECT_WAIT_MS
@@ -35,7 +36,7 @@ _POLL_S = 0.02
 _FAILURE_HEADERS = (("content-type", "application/json"), ("x-should-retry", "false"))
 _IDENTITY = (
     "label", "key", "masked_key", "header_keys", "caller_keys", "ids", "server_ids", "varying", "outline",
-    "copied",
+    "started", "copied",
 )  # fmt: skip
 """The members of an intent by which a later run finds its recording."""
 
@@ -195,7 +196,7 @@ class OfflineRecorder(Recorder):
         run, call = step.run, step.call
         if found.adopted is not None:
             intent = History(run.number).intent(run.task, found.recording.call, step.identity, "", None)
-            intent["outline"] = outline(call)
+            intent |= model.start_members(step.driver.history, call) | {"outline": outline(call)}
             # A run lists these only once, so the later recordings need the exported ones too.
             intent["varying"] = sorted({*step.driver.history.varying, *call.fresh.varying})
             members = self.steps.adopted.setdefault((run.task, intent["call"]), {})

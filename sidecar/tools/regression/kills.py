@@ -189,6 +189,9 @@ class KillTrial(Trial):
         self.skipped += [use for use in uses if use not in repeated and not covers_file(places, use[1])]
 
     async def _begin(self, case: Case, sidecar: Sidecar) -> Comparison:
+        started = Json()
+        for intent in (each for each in case.original.calls.values() if each.get("api") in MODELS):
+            started = intent["started"] = started | intent.get("started", {})  # earlier ones may be adopted
         sealed = [each for each in case.original.calls.values() if "sealed" in each and _is_replayed(each)]
         plain, repeatable = await super()._begin(case, sidecar), sidecar.config.record.rules().repeatable
         self.lacks_values |= any("sealed" not in each for each in sealed)  # it was dropped for lack of the key

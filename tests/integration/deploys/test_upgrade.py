@@ -40,5 +40,5 @@ async def test_the_task_ends_without_a_repeated_effect_or_call(project, release_
 
     await project.reaches(task)
     # Without tools, new instructions apply after the last effect, as they did in 0.6.0.
-    is_paid_again = change is None or case == "a start time, digests"
+    is_paid_again = change is None
     assert (len(project.prompts("running")), project.payments("running")) == (6 + is_paid_again, 2)

@@ -66,8 +66,9 @@ function askerOf(above, limit = 6) {
       if (REDIS_USERS.test(origin)) maker ??= { name: origin, function: frame.getFunctionName() };
       const writesFiles = FILE_WRITERS.has(origin) || REDIS_USERS.test(origin);
       const shapesData = writesFiles || (maker ? DEFAULT_CALLERS.test(origin) : all.some((each) => SELECTING.test(each.getFunctionName())));
+      const isLoading = frames.some((each) => each.getFileName().startsWith('node:internal/modules/'));
       const callers = frames.slice(index).filter((each) => !each.getFileName().startsWith('node:'));
-      return { frames: callers, isOwn, maker, shapesData, writesFiles };
+      return { frames: callers, isOwn, isLoading, maker, shapesData, writesFiles };
     }
   }
   return limit < 24 && all.length === limit ? askerOf(above, 24) : maker && { frames, isOwn: false, maker };

@@ -1,6 +1,8 @@
 // Builds the DHP-Fresh header: the ids and clock readings of a run that occur in one call.
 'use strict';
 
+const start = require('./start.cjs');
+
 const HEADER_BYTES_MAX = 24_000;
 const BODY_BYTES_MAX = 16 << 20;
 const ESCAPES = { n: '\n', t: '\t', r: '\r', b: '\b', f: '\f' };
@@ -81,6 +83,12 @@ function readingsIn(text, run) {
   return [...texts, ...numbersIn(rest, run)];
 }
 
+/** Returns the header's members about the start of this process. */
+function startIn(text) {
+  const texts = start.notes.texts.size || start.readings.size ? readingsIn(text, start.notes).slice(0, start.READINGS_MAX) : [];
+  return { ...(texts.length && { start_texts: texts }), ...(start.readings.size && { start_readings: [...start.readings] }) };
+}
+
 /** Returns the header's value for a call or a child's arguments, or '' if they have no fresh value. */
 function header(run, url, body, headers = '', isCall = true) {
   run.databases?.flush(); // the call may depend on its reads
@@ -88,7 +96,7 @@ function header(run, url, body, headers = '', isCall = true) {
   const ids = idsIn(text, run);
   const readings = readingsIn(text, run);
   run.draws?.noteIdsIn(text);
-  const drawn = isCall ? { ...run.draws?.reportOfCall(text, headers, body, readings) } : {};
+  const drawn = isCall ? { ...run.draws?.reportOfCall(text, headers, body, readings), ...startIn(text) } : {};
   const inCall = new Map(ids);
   const others = new Set([...run.ids].reverse().filter(([key]) => !inCall.has(key)).map(([, id]) => id));
   const inHeaders = [...others].flatMap((id) => [id, id.replaceAll('-', '')]);

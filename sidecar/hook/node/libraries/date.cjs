@@ -10,6 +10,7 @@ const { noteText } = require('../kinds/fresh.cjs');
 const { guarded, replace, wrap } = require('../core/patching.cjs');
 const { COMMAND } = require('../core/proxy.cjs');
 const runs = require('../core/runs.cjs');
+const start = require('../kinds/start.cjs');
 
 const RENDERINGS = [
   'toISOString', 'toString', 'toUTCString', 'toDateString', 'toTimeString',
@@ -21,6 +22,10 @@ const { now } = Date;
 /** The dates that hold a reading, each with its run and its value. A date that has been changed is data. */
 const readings = new WeakMap();
 
+const observer = () => runs.current() ?? start.observing();
+const millisecondsOf = (date) => (readings.has(date) ? getTime.call(date) : date);
+const isOfStart = (date) => start.notes.milliseconds.has(millisecondsOf(date));
+
 /** Returns the time that a library puts into a file. It is always recorded, because no call shows it. */
 function stamp(draws, key, taken) {
   const found = draws.earlier(key);
@@ -30,13 +35,15 @@ function stamp(draws, key, taken) {
 
 /** Returns the reading that the calling code gets: an earlier run's, or the one that was just taken. */
 function read(taken, isForDate = false) {
+  if (observer() === start.notes) start.noteIfOwn(read, taken);
   const chosen = withDraws((draws, run) => {
     if (draws.isBusy('clock') && run.milliseconds.has(taken)) return taken;
-    const { frames, isOwn, writesFiles } = askerOf(read) ?? {};
+    const { frames, isOwn, isLoading, writesFiles } = askerOf(read) ?? {};
     let now = taken;
     if (isOwn && !draws.isRepeated(frames)) now = draws.own(frames, 'now', taken, draws.clocks);
     else if (writesFiles && !draws.isRepeated(frames)) now = stamp(draws, draws.lineKey(frames, 'now'), taken);
     else if (frames && !isOwn) now = draws.ofLibrary(frames, 'now', taken, isForDate);
+    if (isOwn && isLoading) start.note(now);
     if (run.milliseconds.get(now) !== false) run.remember(run.milliseconds, now, !isOwn);
     return now;
   });
@@ -45,9 +52,10 @@ function read(taken, isForDate = false) {
 
 function noteRendering(date, text) {
   const reading = readings.get(date);
-  const run = runs.current();
+  const run = reading?.run === start.notes ? start.notes : observer();
   const isReading = run && (date === undefined || (reading?.run === run && reading.value === getTime.call(date)));
   if (isReading) guarded('the clock', () => noteText(run, text, reading?.value));
+  if (isOfStart(date)) guarded('the clock', () => noteText(start.notes, text));
   return text;
 }
 
@@ -74,15 +82,17 @@ function install() {
   wrap(Original, 'now', (original) => read(original()));
   for (const name of RENDERINGS) {
     wrap(Original.prototype, name, function (original, args) {
-      return noteRendering(this, original.apply(this, args));
+      const text = noteRendering(this, original.apply(this, args));
+      if (args[1]) start.noteZone(millisecondsOf(this), () => args[1].timeZone);
+      return text;
     });
   }
   // A proxy has the original's prototype, so every date is still an instance of both.
   const Watched = new Proxy(Original, {
-    apply: () => noteRendering(undefined, runs.current() ? toString.call(new Original(read(now()))) : Original()),
+    apply: () => noteRendering(undefined, observer() ? toString.call(new Original(read(now()))) : Original()),
     construct(_, args, target) {
       const date = target === Watched ? new Original(...args) : Reflect.construct(Original, args, target);
-      const run = runs.current();
+      const run = observer();
       if (!run || args.length > 1) return date;
       if (!args.length) setTime.call(date, read(getTime.call(date), true));
       if (!args.length || run.milliseconds.get(args[0]) === false) readings.set(date, { run, value: getTime.call(date) });
@@ -96,7 +106,7 @@ function install() {
   const format = formats && Object.getOwnPropertyDescriptor(formats, 'format');
   if (!format) return;
   const apply = (original, _, [date]) =>
-    noteRendering(runs.current()?.milliseconds.get(date) === false ? undefined : date, original(date === undefined && runs.current() ? read(now()) : date));
+    noteRendering(observer()?.milliseconds.get(date) === false ? undefined : date, original(date === undefined && observer() ? read(now()) : date));
   const watched = new WeakMap(); // a format has one such function
   wrap(format, 'get', function (get) {
     const original = get.call(this);
@@ -105,8 +115,10 @@ function install() {
   });
   Object.defineProperty(formats, 'format', format);
   wrap(formats, 'formatToParts', function (original, args) {
-    const date = args[0] === undefined && runs.current() ? read(now()) : args[0];
-    return original.call(this, date);
+    const date = args[0] === undefined && observer() ? read(now()) : args[0];
+    const parts = original.call(this, date);
+    start.noteZone(millisecondsOf(date), () => this.resolvedOptions().timeZone);
+    return parts;
   });
 }
 

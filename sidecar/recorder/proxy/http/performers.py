@@ -13,6 +13,7 @@ from bridge.calls.spend import is_paid_for, job_of, model_of, resembles_model_ca
 from bridge.calls.stored.storage import fits_request
 from bridge.jsontext import write
 from bridge.steps import actions as do
+from bridge.steps.kinds import model
 from bridge.steps.model import Ending
 from bridge.steps.records import Recording
 from sidecar.base.records import Json
@@ -229,6 +230,7 @@ class ModelPerformer(HttpPerformer):
     def annotate(self, step: OpenStep, intent: Json) -> Json:
         """See ``Performer.annotate``."""
         call = step.call
+        intent = intent | model.start_members(step.driver.history, call)
         names = {"api": call.api, "model": model_of(call)} if step.is_own else {}
         outdated = {"outdated": self._loop.outdated} if self._loop.outdated else {}
         intent = super().annotate(step, intent | names | outdated)

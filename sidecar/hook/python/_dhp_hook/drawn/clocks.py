@@ -5,6 +5,7 @@ import sys
 from .. import runs
 from ..lazy import TYPE_CHECKING, Any, Callable, Function, Lazy
 from ..patching import Harmless, without_own_frames
+from . import start
 
 if TYPE_CHECKING:
     from . import askers, draws
@@ -124,10 +125,12 @@ def rendered(run: runs.Run, text: str, args: "tuple[Any, ...]", _: object) -> No
     if id(args[0]) in run.dates:
         note_text(run, text)
         _inherit(run, text, args[0])
+    if id(args[0]) in start.notes.dates:
+        note_text(start.notes, text)
 
 
 def note_seconds(run: runs.Run, value: float, *_: Any) -> None:
-    if (origin := origin_of_caller()) != "python":
+    if (origin := origin_of_caller()) == "agent" or (origin == "library" and run is not start.notes):
         run.remember(run.seconds, value / 1e9 if type(value) is int else value, origin == "library")
 
 
@@ -165,11 +168,15 @@ def observed(original: Function, observer: "Observer", name: str = "", count: in
         except BaseException as error:
             without_own_frames(error)
             raise
-        if run := work().run:
+        if run := work().run or (start.calls_left and start.observing()):
             try:
-                if name and (len(args) <= count or args[count] is None):
-                    value = _drawn(run, _getframe().f_back, name, value)
-                observer(run, value, args, kwargs)
+                if run is not start.notes:
+                    if name and (len(args) <= count or args[count] is None):
+                        value = _drawn(run, _getframe().f_back, name, value)
+                    observer(run, value, args, kwargs)
+                if run is start.notes or (start.imports and start.is_importing(_getframe().f_back)):
+                    observer(start.notes, value, args, kwargs)
+                    start.note(value, _getframe().f_back)
             except Exception as error:  # the reading counts as data, which at worst costs a review
                 Harmless("a clock reading cannot be replayed").log(error)
         return value

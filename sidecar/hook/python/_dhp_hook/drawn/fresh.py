@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from .. import proxy
 from ..lazy import TYPE_CHECKING, Any, Lazy
+from . import start
 
 if TYPE_CHECKING:
     from ..runs import Run
@@ -20,7 +21,8 @@ def header(run: Run, url: str, body: bytes, headers: str = "", *, is_call: bool 
     """Returns the header's value for a call or a child's arguments, or "" if they have no fresh value."""
     if run.databases is not None:  # the call may depend on its reads
         run.databases.flush()
-    if not (run.ids or run.unnamed or run.texts or run.seconds or run.drawn or run.previous):
+    has_start = is_call and (start.notes.texts or start.notes.seconds or start.readings)
+    if not (run.ids or run.unnamed or run.texts or run.seconds or run.drawn or run.previous or has_start):
         return ""
     import json
 
@@ -34,6 +36,7 @@ def header(run: Run, url: str, body: bytes, headers: str = "", *, is_call: bool 
         if is_call and (run.drawn or (run.previous and draws.of(run)))
         else {}
     )
+    drawn |= start.members(text) if has_start else {}
     varying += [
         form
         for each in dict.fromkeys(each for key, each in reversed(known) if key not in found)

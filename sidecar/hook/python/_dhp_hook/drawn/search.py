@@ -21,9 +21,9 @@ _searched: dict[str, tuple[str, set[str]]] = {}  # by purpose: the last long tex
 _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f"}
 
 
-def readings_in(run: Run, text: str) -> list[str]:
+def readings_in(run: Run, text: str, purpose: str = "texts") -> list[str]:
     """Returns the renderings of the run's clock readings in a text, and the ids that are not replayed."""
-    found, rest = _texts_in(text, _texts_of(run))
+    found, rest = _texts_in(text, _texts_of(run), purpose)
     return found + _numbers_in(rest, [*run.seconds.copy().items()])
 
 
@@ -114,14 +114,14 @@ def ids_in(text: str, ids: list[tuple[str, str]]) -> dict[str, str]:
     return {key: each for key, each in reversed(ids) if each[:6] in digits or each[-8:] in digits}
 
 
-def _texts_in(text: str, texts: list[tuple[str, str]]) -> tuple[list[str], str]:
+def _texts_in(text: str, texts: list[tuple[str, str]], purpose: str) -> tuple[list[str], str]:
     """Returns the texts that occur whole and outside a longer one, newest first, and the text without them."""
     lengths = [len(longest) for _, longest in texts if longest.isdigit()]
     if len(lengths) > _FEW_TEXTS:  # one pass rules most of them out
         digits = _runs_of(_DIGITS, text, min(lengths)) | {""}
     else:
         digits = {longest for _, longest in texts} - {_TOO_SHORT}
-    candidates = occurring("texts", [each for each, longest in reversed(texts) if longest in digits], text)
+    candidates = occurring(purpose, [each for each, longest in reversed(texts) if longest in digits], text)
     found = set()
     for each in sorted(candidates, key=len, reverse=True):
         if each in text and len(pieces := _split_at_whole(text, each)) > 1:

@@ -3,6 +3,7 @@
 import sys
 
 from .. import runs
+from ..drawn import start
 from ..drawn.clocks import (
     ISOFORMAT,
     clear_method_cache,
@@ -33,7 +34,9 @@ class _Method(StandIn):
         if instance is None:
             return self
         bound = self._original.__get__(instance, owner)
-        if (run := work().run) is None or id(instance) not in run.dates:
+        if id(instance) not in start.notes.dates and (
+            (run := work().run) is None or id(instance) not in run.dates
+        ):
             return bound
         return StandIn(bound, _Bound(self._call, instance))
 
