@@ -41,7 +41,7 @@ def start_s(framework: Framework, *, hooked: bool) -> float:
         port, directory, unused = free_port(), Path(name), f"127.0.0.1:{free_port()}"
         command, env = command_of(framework, port, directory), variables_of(f"http://{unused}", directory)
         if hooked:
-            env |= {**hook.environment(env), "DHP_PROXY": f"http://agent:secret@{unused}", "DHP_PROXY_HOSTS": "*"}
+            env |= {**hook.environment(env), "DHP_PROXY": f"http://agent:secret@{unused}"}
         began, quiet = time.perf_counter(), subprocess.DEVNULL
         with subprocess.Popen(command, env=env, cwd=directory, stdout=quiet, stderr=quiet) as agent:
             try:

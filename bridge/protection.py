@@ -34,7 +34,6 @@ from bridge.resume.plan import REPEATED, TaskWork, review_of
 
 PROTECTED, PROTECTED_EXCEPT, NOT_OBSERVED = "protected", "protected_except", "not_observed"
 REPLAY, RESUME, REVIEW, REPEAT = "replay", "resume", "review", "repeat"
-OWN_SERVER: Final = Verb.OWN_SERVER
 UNOBSERVED_REMEDY: Final = (
     "if that is HTTP, send it through the recording proxy; otherwise make it safe to repeat, or give the sidecar "
     "--unrecorded review"

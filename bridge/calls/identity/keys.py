@@ -187,11 +187,6 @@ class Call:
         return re.search(MASKS["uuid"], context) is not None
 
     @property
-    def is_unjournalled(self) -> bool:
-        """Whether the call belongs to a process and not to a task: a handshake, a token request or telemetry."""
-        return self.api in UNJOURNALLED
-
-    @property
     def exemption(self) -> str:
         """The name of the rule by which the call is no step, or "" if there is none."""
         return EXEMPTIONS.get(self.api, "")

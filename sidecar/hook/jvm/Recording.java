@@ -33,7 +33,6 @@ public final class Recording extends ProxySelector {
     private final ProxySelector users = ProxySelector.getDefault();
     private final URI proxy = URI.create(System.getenv("DHP_PROXY"));
     private final InetSocketAddress address = new InetSocketAddress(proxy.getHost(), proxy.getPort());
-    private final String[] hosts = System.getenv("DHP_PROXY_HOSTS").split(",");
     private final Trust trust = new Trust(this, System.getenv("DHP_PROXY_CA"));
 
     /** Runs before the program. An exception would end the JVM, so without a sidecar's variables it does nothing. */
@@ -63,7 +62,7 @@ public final class Recording extends ProxySelector {
             }
             return DIRECT;
         }
-        boolean isTaken = mayBeRecorded(uri) && announce(uri, own);
+        boolean isTaken = announce(uri, own);
         return isTaken ? Collections.singletonList(new Proxy(Proxy.Type.HTTP, address)) : own;
     }
 
@@ -76,19 +75,6 @@ public final class Recording extends ProxySelector {
 
     private List<Proxy> usersChoice(URI uri) {
         return users == null ? DIRECT : users.select(uri);
-    }
-
-    /** Other hosts than the recorded ones must be reachable while the sidecar is away. */
-    private boolean mayBeRecorded(URI uri) {
-        String server = serverOf(uri).toLowerCase(Locale.ROOT);
-        for (String each : hosts) {
-            String name = each.matches(".*:\\d+") ? server : server.replaceFirst(":\\d+$", "");
-            boolean isPattern = each.startsWith("*");
-            if (isPattern ? name.endsWith(each.substring(1)) : name.equals(each) || name.equals("[" + each + "]")) {
-                return true;
-            }
-        }
-        return false;
     }
 
     /** Returns HOST:PORT. URI has no host for a name with an underscore. */

@@ -164,11 +164,16 @@ def proxy(serve):
 
 @pytest.fixture
 def hooked(proxy):
-    """Returns a function that makes an agent's environment. Only hosts under ``.test`` are recorded."""
+    """Returns a function that makes an agent's environment. Calls to loopback are not recorded."""
 
     def hooked(**variables):
         url = f"http://agent:secret@127.0.0.1:{proxy.port}"
-        env = {"PATH": os.environ["PATH"], "DHP_PROXY": url, "DHP_PROXY_HOSTS": "*.test", **variables}
+        env = {
+            "PATH": os.environ["PATH"],
+            "DHP_PROXY": url,
+            "DHP_PROXY_EXCEPT": "127.0.0.1,localhost,::1",
+            **variables,
+        }
         ours = dict.fromkeys(("HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"), url)
         ours |= dict.fromkeys(("NO_PROXY", "no_proxy"), "127.0.0.1")
         hidden = {name: [value, env.get(name), env.get(name)] for name, value in ours.items()}

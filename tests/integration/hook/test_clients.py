@@ -113,7 +113,7 @@ urllib3.PoolManager(ssl_context=context).request("GET", URL)
 
 @both_loops()
 def test_a_python_client_with_a_certificate_connects_itself(agent_of, proxy, private):
-    agent = agent_of("python", DHP_PROXY_HOSTS=f"{private.at},*.test")
+    agent = agent_of("python", DHP_PROXY_EXCEPT="")
     agent("a1", "import ssl\ncontext = ssl.create_default_context(cafile='ca.pem')")
     agent("a1", f"context.load_cert_chain('own.pem')\nURL = {private.url!r}\n{WITH_CONTEXT}")
     agent("a1", "import requests\nrequests.get(URL, verify='ca.pem', cert='own.pem')")

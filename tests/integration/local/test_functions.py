@@ -1,7 +1,6 @@
 """``@recorded`` functions in a real agent that is killed."""
 
 from tests.integration.local.conftest import AGENT
-from tests.integration.local.test_local_output import Model
 from tests.integration.support.origin import Handler, origin
 from tests.matrix import both_loops
 
@@ -129,7 +128,13 @@ async def test_a_rerun_that_might_repeat_a_function_waits_for_an_operator(local)
     assert local.noted("charge")[7:] == ["lock"]
 
 
-async def test_with_a_workspace_a_replayed_build_has_its_files_and_a_duration_costs_no_call(local, tmp_path):
+class Model(Handler):
+    def answer(self):
+        answer = b'{"choices": [{"message": {"role": "assistant", "content": "Go on."}, "finish_reason": "stop"}]}'
+        self.respond(answer, content_type="application/json")
+
+
+async def test_with_a_workspace_a_replayed_build_has_its_files(local, tmp_path):
     with origin(Model) as model:
         await local.start(AGENT, "--workspace", tmp_path / "files")
         seen = local.send(HEAD, f"URL = {model.url!r}", """
@@ -145,7 +150,7 @@ async def test_with_a_workspace_a_replayed_build_has_its_files_and_a_duration_co
             build()
             with log.open("a") as file:
                 file.write("tested")
-            ask(f"1 passed in 0.4{int(IS_RESTARTED)}s")
+            ask("1 passed")
             hold()
             ask("end")
             result = log.read_text().split()

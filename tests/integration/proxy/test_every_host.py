@@ -165,7 +165,6 @@ def test_every_host_is_recorded_also_on_loopback(proxy, servers):
         assert [web.post(each.url).text for each in (servers.plain, servers.secure)] == ["hello"] * 2
     assert [each.url for each in proxy.notes.calls] == [f"{servers.plain.url}/", f"{servers.secure.url}/"]
     assert "localhost" not in proxy.env["NO_PROXY"]
-    assert proxy.env["DHP_PROXY_HOSTS"] == "*"
 
 
 def test_a_providers_variable_leads_an_agent_in_any_language_to_the_proxy(servers, tmp_path, monkeypatch):

@@ -183,4 +183,3 @@ def test_no_call_gets_past_a_sidecar_that_is_gone(java, servers):
     with proxy_for({}) as proxy:
         env = proxy.env
     assert java(env, (), by_both(servers.plain.url)) == ["failed"] * 2
-    assert java(env | {"DHP_PROXY_HOSTS": "*.test,localhost:1"}, (), by_both(servers.plain.url)) == ["hello"] * 2

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bridge.admission import FORGETS
+from bridge.admission import FORGETS, Verb
 from bridge.calls.stored.ledger import FORMAT, FORMAT_ENTRY, REVIEW_ENTRY
 from bridge.errors import FormatNewer
 from bridge.journal import Draft, Fence, Kind, chain
@@ -10,7 +10,6 @@ from bridge.jsontext import write
 from bridge.lifecycle import answered
 from bridge.lifecycle.handoff import Handoff
 from bridge.protection import (
-    OWN_SERVER,
     Protection,
     inheritance,
     last_late_use,
@@ -63,7 +62,7 @@ def review(*entries, repeatable=(), is_asked=True):
 
 HOOKED, REDIS = noted(answered.Hooked()), used("cache:6379")
 SEEN = noted(answered.Unobserved(("10.0.0.1:6379",)))
-HARMLESS = outside(OWN_SERVER, "a:1"), outside("started", "claude"), outside("wrote", f"{HOME}/.cache/x/y")
+HARMLESS = outside(Verb.OWN_SERVER, "a:1"), outside("started", "claude"), outside("wrote", f"{HOME}/.cache/x/y")
 
 
 def test_an_attached_agents_settings_are_judged_by_its_own_home():

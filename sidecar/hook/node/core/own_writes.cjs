@@ -7,7 +7,6 @@ const { guarded } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
 
-const IS_RECORDED = process.env.DHP_PROXY_HOSTS === '*' && !proxy.COMMAND;
 // These read SQL as `_dhp_hook/database/sql.py` does. Asking the sidecar would delay each new text.
 const COMMON = String.raw`--[^\n]*|/\*.*?\*/|'[^']*'|"[^"]*"`;
 const SQLITE_TOKENS = new RegExp(String.raw`${COMMON}|\x60[^\x60]*\x60|\[[^\]]*\]`, 'gs');
@@ -24,7 +23,7 @@ const reported = new Map();
 
 /** Whether the calling code works for no run and no request, and outside a store that is protected. */
 function isOwnCode() {
-  const isExempt = !IS_RECORDED || runs.isInAdapter() || runs.isInTaskStore() || runs.isInProbe();
+  const isExempt = Boolean(proxy.COMMAND) || runs.isInAdapter() || runs.isInTaskStore() || runs.isInProbe();
   return !(isExempt || runs.current() || runs.request()?.isOpen);
 }
 

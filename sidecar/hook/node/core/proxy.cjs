@@ -34,7 +34,7 @@ const listed = (name) =>
     .split(/\s*,\s*/)
     .filter(Boolean)
     .map(splitAuthority);
-const [RECORDED, EXCEPTED] = [listed('DHP_PROXY_HOSTS'), listed('DHP_PROXY_EXCEPT')];
+const EXCEPTED = listed('DHP_PROXY_EXCEPT');
 
 const covers = (items, { host, port }) =>
   items.some(
@@ -46,7 +46,7 @@ const covers = (items, { host, port }) =>
 const isAt = ({ host, port }) => port === PORT && (host === HOST || host === 'localhost');
 
 /** Whether calls to a server are to go through the proxy. */
-const records = (server) => covers(RECORDED, server) && !covers(EXCEPTED, server) && !isAt(server);
+const records = (server) => !covers(EXCEPTED, server) && !isAt(server);
 
 /** Sends a request on a new connection, and returns that. */
 function send(line, headers, body = '') {

@@ -20,7 +20,6 @@ const CA_VARIABLES = [
 ];
 const CERTIFICATE = /-----BEGIN [A-Z0-9 ]*CERTIFICATE-----[^-]+-----END [A-Z0-9 ]*CERTIFICATE-----/g;
 
-const IS_PRIVATE = process.env.DHP_PROXY_HOSTS === '*';
 
 /** By name: the sidecar's value, the user's in the parent process, and the user's when the sidecar started. */
 const hidden = Object.entries(JSON.parse(process.env.DHP_PROXY_HIDDEN || '{}'));
@@ -67,7 +66,6 @@ function renewAgents() {
 
 /** Writes a user's file with the proxy's CA, which is the last one in the sidecar's file `beside`. */
 function writeBundle(file, beside) {
-  if (!IS_PRIVATE) throw new Error('only a sidecar that has started the agent can read the file');
   const [users, sidecars] = [file, beside].map((each) => readFileSync(each, 'latin1').match(CERTIFICATE) ?? []);
   const content = `${[...users, sidecars.at(-1)].join('\n')}\n`;
   const path = join(dirname(beside), `trust-${createHash('sha256').update(content).digest('hex').slice(0, 16)}.pem`);

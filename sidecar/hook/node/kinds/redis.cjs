@@ -51,7 +51,6 @@ const QUEUES_MAX = 4096;
 const REPLY_BYTES_MAX = 16 << 10;
 /** How many words of a read are kept with its reply. */
 const NAMES_MAX = 10;
-const IS_PRIVATE = process.env.DHP_PROXY_HOSTS === '*';
 
 /** @type {Set<string>} The arguments with which this process's workers take jobs. */
 const queues = new Set();
@@ -174,7 +173,7 @@ class Connection {
     this.#db = String(db ?? 0);
     this.#driver = driver;
     runs.polls.haveNoRun = true;
-    this.isRecorded = path ? IS_PRIVATE : proxy.records(this.#server);
+    this.isRecorded = Boolean(path) || proxy.records(this.#server);
   }
 
   get #target() {

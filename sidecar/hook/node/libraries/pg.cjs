@@ -296,7 +296,6 @@ function coverOwnStore(store) {
 }
 
 function install() {
-  if (process.env.DHP_PROXY_HOSTS !== '*') return; // only under `run --` or `--attach`
   onLoad('pg/lib', 'client.js', coverClient);
   onLoad('pg/lib/native', 'client.js', coverNative);
   onLoad('pg-pool', 'index.js', coverPool);

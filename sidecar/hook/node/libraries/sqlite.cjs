@@ -300,7 +300,6 @@ function coverBuiltin(sqlite) {
 }
 
 function install() {
-  if (process.env.DHP_PROXY_HOSTS !== '*') return; // only under `run --` or `--attach`
   presence.adapters.push(coverBetterSqlite, coverLibsql);
   const sqlite = loadBuiltin();
   if (sqlite) presence.builtin.isCovered = Boolean(adapt(BUILTIN, () => coverBuiltin(sqlite)));

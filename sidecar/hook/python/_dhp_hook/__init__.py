@@ -79,6 +79,7 @@ DATABASES = {
     "a2a.server.tasks.database_task_store": "a2a.patch",
     "a2a.server.tasks.task_store": "a2a.patch_interface",
     "aiosqlite.core": "aiosqlite.patch",
+    "asyncpg.connection": "asyncpg.patch",
     "diskcache.core": "diskcache.patch",
     "psycopg": "psycopg.patch",
     "psycopg2": "psycopg2.patch",
@@ -86,9 +87,7 @@ DATABASES = {
     "qdrant_client.local.qdrant_local": "qdrant.patch",
     "sqlite3.dbapi2": "sqlite3.patch",
 }
-"""These adapters are for the agent's own processes. Without a keeper they only report the writes."""
-DATABASES_ON_SOCKETS = {"asyncpg.connection": "asyncpg.patch"}
-"""Without a keeper, ``SOCKETS`` reports the connections of these drivers."""
+"""These adapters are for the agent's own processes."""
 MAIL = {"email.utils": "smtplib.patch_ids", "smtplib": "smtplib.patch"}
 REDIS = {
     f"{package}.{module}": "redis.patch"
@@ -197,7 +196,6 @@ def install() -> None:
         runs.at_message += [lambda run: presence.on_message(run), lambda run: caches.evict(run)]
         on_import(SESSIONS, {"logging": "logging.patch", "redis.cache": "redis.patch_cache"})
         on_import(MAIL, REDIS, SOCKETS, NATIVE, UNRECORDED, DATABASES)
-        on_import(DATABASES_ON_SOCKETS if variables.HOOK["DHP_PROXY_HOSTS"] == "*" else {})
         if variables.HOOK["DHP_HOOK_FUNCTIONS"]:
             named.install()
 

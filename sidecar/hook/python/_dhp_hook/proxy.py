@@ -36,19 +36,15 @@ def split_authority(text: str) -> tuple[str, int | None]:
     return text.strip("[]").lower(), None
 
 
-def _listed(variable: str) -> list[tuple[str, int | None]]:
-    return [split_authority(each.strip()) for each in variables.HOOK[variable].split(",") if each.strip()]
-
-
 URL = variables.HOOK["DHP_PROXY"]
 _userinfo, _, _authority = URL.partition("://")[2].rstrip("/").rpartition("@")
 HOST, PORT = split_authority(_authority)[0], split_authority(_authority)[1] or 80
 AUTHORIZATION = basic(_userinfo)
 OFFLINE = bool(variables.HOOK["DHP_PROXY_OFFLINE"])
 """No call may leave, not even one that the proxy cannot carry."""
-IS_PRIVATE = variables.HOOK["DHP_PROXY_HOSTS"] == "*"
-"""The agent runs under ``run --`` or ``--attach``."""
-_RECORDED, _EXCEPTED = _listed("DHP_PROXY_HOSTS"), _listed("DHP_PROXY_EXCEPT")
+_EXCEPTED = [
+    split_authority(item.strip()) for item in variables.HOOK["DHP_PROXY_EXCEPT"].split(",") if item.strip()
+]
 
 
 def is_at(host: str | None, port: int | None) -> bool:
@@ -59,7 +55,7 @@ def is_at(host: str | None, port: int | None) -> bool:
 def records(host: str, port: int) -> bool:
     """Whether calls to a server are to go through the proxy."""
     host = host.lower().strip("[]").rstrip(".")
-    return _covers(_RECORDED, host, port) and not _covers(_EXCEPTED, host, port) and not is_at(host, port)
+    return not _covers(_EXCEPTED, host, port) and not is_at(host, port)
 
 
 def _covers(items: list[tuple[str, int | None]], host: str, port: int) -> bool:

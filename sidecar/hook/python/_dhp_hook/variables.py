@@ -20,7 +20,7 @@ program, and the one that the user had set when the sidecar started. The last tw
 HOOK = {
     name: os.environ.get(name, "")
     for name in (
-        "DHP_PROXY", "DHP_PROXY_HOSTS", "DHP_PROXY_EXCEPT", "DHP_PROXY_OFFLINE", "DHP_PROXY_STRICT",
+        "DHP_PROXY", "DHP_PROXY_EXCEPT", "DHP_PROXY_OFFLINE", "DHP_PROXY_STRICT",
         "DHP_RELAY_PYTHON", "DHP_COMMANDS", "DHP_HOOK_CHILD", "DHP_HOOK_FUNCTIONS",
     )
 }  # fmt: skip

@@ -199,11 +199,10 @@ def restorable(changes: Mapping[str, str], env: Mapping[str, str]) -> dict[str, 
 
 
 def proxy_of_hook(record: RecordOptions, routes: Routes, grant: Grant) -> dict[str, str]:
-    """Returns the variables that tell the hook the proxy's address, and the recorded hosts and functions."""
+    """Returns the variables that tell the hook the proxy's address, the excepted hosts and the functions."""
     return {
         **({"DHP_HOOK_FUNCTIONS": json.dumps(record.named_functions())} if record.functions else {}),
         "DHP_PROXY": f"http://{grant.userinfo}@127.0.0.1:{routes.port}",
-        "DHP_PROXY_HOSTS": ",".join(map(str, routes.hosts)),
         "DHP_PROXY_EXCEPT": ",".join(map(str, routes.excepted)),
     }
 

@@ -6,7 +6,7 @@ import json
 import os
 from contextlib import suppress
 
-from .. import proxy, runs
+from .. import runs
 from ..encoding import values
 from ..lazy import TYPE_CHECKING, Any
 from ..patching import log_once
@@ -188,7 +188,7 @@ def listed(given: Any) -> Any:
 
 def current_run() -> runs.Run | None:
     """Returns the run whose statements are recorded here. A function or a store is protected as a whole."""
-    run = runs.work.get().run if proxy.IS_PRIVATE else None
+    run = runs.work.get().run
     return None if run is None or runs.in_store.get() or run.token.startswith("fn") else run
 
 

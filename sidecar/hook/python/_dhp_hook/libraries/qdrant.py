@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 from weakref import WeakSet
 
-from .. import runs, variables
+from .. import runs
 from ..lazy import TYPE_CHECKING, Any, Function, Lazy
 from ..patching import wrap
 
@@ -68,11 +68,8 @@ def _read(original: Function, store: Any, /, *args: Any, **kwargs: Any) -> Any:
 
 
 def patch(module: Any) -> None:
-    """Covers the module of either client, if its SQLite is recorded."""
-    if variables.HOOK["DHP_PROXY_HOSTS"] == "*":
-        kind = getattr(module, "AsyncQdrantLocal", None) or module.QdrantLocal
-        interfaces.require(
-            kind, "persistent", "collections", "force_disable_check_same_thread", _collection_path=1
-        )
-        for name in (each for each in (*_READS, *_WRITES) if each in vars(kind)):
-            wrap(kind, name)(_read if name in _READS else _write)
+    """Covers the module of either client."""
+    kind = getattr(module, "AsyncQdrantLocal", None) or module.QdrantLocal
+    interfaces.require(kind, "persistent", "collections", "force_disable_check_same_thread", _collection_path=1)
+    for name in (each for each in (*_READS, *_WRITES) if each in vars(kind)):
+        wrap(kind, name)(_read if name in _READS else _write)

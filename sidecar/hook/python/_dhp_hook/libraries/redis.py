@@ -72,7 +72,7 @@ def _state_of(connection: Any) -> _State:
 def _server_of(connection: Any) -> str:
     """Returns the target of a connection's steps, or "" if its server is not recorded."""
     if path := getattr(connection, "path", ""):
-        return str(path) if proxy.IS_PRIVATE else ""
+        return str(path)
     host, port = str(getattr(connection, "host", "")).lower(), int(getattr(connection, "port", 0))
     return (f"[{host}]:{port}" if ":" in host else f"{host}:{port}") if host and proxy.records(host, port) else ""
 

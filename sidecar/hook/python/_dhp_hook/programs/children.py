@@ -82,7 +82,7 @@ def _bundles(
     for name in filter(ours.__contains__, _CA_VARIABLES):
         if (file := _ca_file(name, own)) == _ca_file(name, first):
             found[name] = ours[name]
-        elif file is None or not proxy.IS_PRIVATE:
+        elif file is None:
             return None
         else:
             try:

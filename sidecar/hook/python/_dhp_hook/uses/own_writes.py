@@ -15,7 +15,7 @@ reported: dict[tuple[str, str, str], int] = {}
 
 def is_own_code() -> bool:
     """Returns whether the calling code works for no run and no request, and outside a store that is protected."""
-    is_exempt = not proxy.IS_PRIVATE or runs.IS_COMMAND or runs.in_store.get()
+    is_exempt = runs.IS_COMMAND or runs.in_store.get()
     return not is_exempt and runs.current() is None and runs.current_request() is None
 
 
