@@ -15,7 +15,7 @@ from sidecar import hook
 from sidecar.recorder.proxy.kinds.transactions import DatabaseSession, take_reads
 
 with mock.patch.object(sys, "path", [*sys.path, str(Path(hook.__file__).with_name("python"))]):
-    from _dhp_hook import proxy, runs
+    from _dhp_hook import runs
     from _dhp_hook.database import databases, drivers, transactions
 
 _current = ContextVar("hook")
@@ -178,10 +178,7 @@ class Hook:
     @staticmethod
     @contextmanager
     def installed():
-        with (
-            mock.patch.object(databases.Channel, "take", Channel),
-            mock.patch.object(proxy, "IS_PRIVATE", new=True),
-        ):
+        with mock.patch.object(databases.Channel, "take", Channel):
             yield
 
     async def connect(self, node):
