@@ -37,6 +37,11 @@ class Places:
         """Returns a step's loop and model call, if it has any."""
         return self._loop_of.get(call)
 
+    def has_instructions_of(self, call: int, request: Transcript) -> bool:
+        """Returns whether a request has a recorded call's instructions, apart from numbers, ids and additions."""
+        recorded = self._task.request(self._loop_of[call][1]) if call in self._loop_of else None
+        return recorded is not None and has_words_of(recorded.instructions, request.instructions)
+
     def note_given(self, loop: Loop, call: ModelCall) -> None:
         """Notes that the run is given a call's answer, or sends that call again."""
         self._given[loop] = [*self._given.pop(loop, ()), call]

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.local.conftest import AGENT
 from tests.integration.support.origin import Handler, origin
 
 HEAD = """
@@ -74,9 +75,10 @@ async def test_drift_keeps_its_review_and_the_review_names_it(local, world, is_d
 
 
 @pytest.mark.matrix
-async def test_parallel_sub_agents_whose_instructions_all_change_need_a_review(local, world):
+@pytest.mark.parametrize("options", [[], ["--no-record-requests"]], ids=["stored", "not stored"])
+async def test_parallel_sub_agents_get_their_own_answers_or_a_review(local, world, options):
     shutil.copy(Path(__file__).with_name("agent.py"), agent := local.stage.directory / "agent.py")
-    await local.start([sys.executable, agent])
+    await local.start([sys.executable, agent], *options)
     seen = local.send(f"URL = {world.url!r}", HEAD, """
         roles = ["the optimist, who sees chances", "the pessimist, who fears risks"][:: -1 if IS_RESTARTED else 1]
         answers = {each: ask(system=f"You are {each}." + " Be brief." * IS_RESTARTED) for each in roles}
@@ -86,7 +88,24 @@ async def test_parallel_sub_agents_whose_instructions_all_change_need_a_review(l
     await local.holding(seen)
     agent.write_text(agent.read_text() + "# a new release\n")
     await local.kill_agent(seen)
-    assert "the system prompt has" in (await local.review(seen))["because"][0]
+    if options:
+        assert (await local.review(seen))["because"][0].endswith("it differs at $.messages[0].content")
+    else:
+        assert (await local.result(seen), len(world.seen)) == ("None", 3)
+
+
+@pytest.mark.parametrize("options", [[], ["--no-record-requests"]], ids=["stored", "not stored"])
+async def test_a_new_sub_agent_does_not_get_the_answer_of_an_old_one(local, world, options):
+    await local.start(AGENT, *options)
+    seen = local.send(f"URL = {world.url!r}", HEAD, """
+        roles = ["the optimist", *["the lawyer"] * IS_RESTARTED, "the pessimist"]
+        answers = {role: ask(system=f"You are {role}.") for role in roles}
+        post(URL + "/pay", {})
+        hold()
+        result = [json.loads(answers[role])["id"] for role in roles]
+    """)  # fmt: skip
+    await local.kill_agent(seen)
+    assert await local.result(seen) == "[1, 4, 2]"
 
 
 @pytest.mark.matrix

@@ -81,6 +81,8 @@ class LoopCall:
     async def take_despite_instructions(self) -> None:
         """Lets a call without a place take the one recording that differs from it only in its instructions.
 
+        If several do, as those of sub-agents with one input, it takes the one whose instructions it has extended.
+
         A call without tools may be a side call with another purpose, so it takes the recording only if an effect
         or a question followed that. Otherwise the call is sent and does not count as a miss. Its intent then marks
         the recordings after the last effect or question as ``outdated``.
@@ -88,18 +90,30 @@ class LoopCall:
         step, request, history = self._step, self._request, self._history
         if request is None or self._requests is None:
             return
-        fitting = []
-        for recording in history.near(step.identity):
-            intent = await step.journal.read(recording.call)
-            if differ_in_instructions(step.call.differences(intent.get("outline", {})), request):
-                fitting.append(recording)
-        if len(fitting) != 1:
+        if not (unused := await self._with_other_instructions(history.near(step.identity), request)):
             return
-        if request.tools or fitting[0].call not in (unsettled := history.unsettled()):
-            history.place(step.identity, fitting[0].call)
+        # Used recordings count too, so that the choice does not depend on the order of parallel calls.
+        given = [recording for recording, _ in step.driver.answers]
+        alike = unused + await self._with_other_instructions(given, request)
+        if not _are_equal(alike):
+            places = self._requests.places
+            alike = [recording for recording in alike if places.has_instructions_of(recording.call, request)]
+        if not _are_equal(alike) or alike[0] not in unused:
+            return
+        if request.tools or alike[0].call not in (unsettled := history.unsettled()):
+            history.place(step.identity, alike[0].call)
         else:
             history.outdate(unsettled)
             self.outdated, step.run.has_diverged = unsettled, True
+
+    async def _with_other_instructions(self, recordings: list[Recording], request: Transcript) -> list[Recording]:
+        """Returns the recordings that differ from the call only in their instructions."""
+        found = []
+        for recording in recordings:
+            intent = await self._step.journal.read(recording.call)
+            if differ_in_instructions(self._step.call.differences(intent.get("outline", {})), request):
+                found.append(recording)
+        return found
 
     def note_replay(self, recording: Recording) -> None:
         """Notes that the call is given a recorded answer."""
@@ -158,6 +172,11 @@ class LoopCall:
         marks = {"has_tools": has_tools, "signed": self._is_signed, "spliced": self._is_spliced}
         marks["has_token"] = bool(step.request.token)
         return members | {name: True for name, holds in marks.items() if holds}
+
+
+def _are_equal(recordings: list[Recording]) -> bool:
+    """Whether there are recordings, and all have the same request."""
+    return len({recording.masked_key for recording in recordings}) == 1
 
 
 def reply_in(content_type: str, content: bytes) -> Reply:
