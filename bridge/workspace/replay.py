@@ -257,6 +257,10 @@ class FileReplay:
         paths = []
         for path, each in sorted(self._unconfirmed.items()):
             node = current.get(path)
+            is_settled = not (each.is_local or self._history.parallel)
+            if missed is not None and is_settled and same(node, missed.get(path)):
+                self._unconfirmed[path] = each._replace(node=node)  # as the recorded run had it at this call
+                continue
             is_expected = same(node, each.node) and (
                 missed is None or each.is_watched or same(node, missed.get(path))
             )

@@ -134,7 +134,7 @@ class Model(Handler):
         self.respond(answer, content_type="application/json")
 
 
-async def test_with_a_workspace_a_replayed_build_has_its_files(local, tmp_path):
+async def test_with_a_workspace_a_replayed_build_has_its_files_also_if_its_duration_varies(local, tmp_path):
     with origin(Model) as model:
         await local.start(AGENT, "--workspace", tmp_path / "files")
         seen = local.send(HEAD, f"URL = {model.url!r}", """
@@ -150,12 +150,12 @@ async def test_with_a_workspace_a_replayed_build_has_its_files(local, tmp_path):
             build()
             with log.open("a") as file:
                 file.write("tested")
-            ask("1 passed")
+            ask(f"1 passed in 0.4{int(IS_RESTARTED)}s")
             hold()
             ask("end")
             result = log.read_text().split()
         """)  # fmt: skip
         await local.kill_agent(seen)
         assert await local.result(seen) == "['built', 'tested']"
-    assert (len(model.seen), len(local.noted("build"))) == (3, 1)
+    assert (len(model.seen), len(local.noted("build"))) == (4, 1)  # its requests form no loop
     assert not local.sidecar.logged("not protected")

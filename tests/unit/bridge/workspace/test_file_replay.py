@@ -160,6 +160,18 @@ def test_the_changes_of_a_tool_without_an_answer_are_not_made_twice():
     assert run.doubt().endswith(": a")
 
 
+@pytest.mark.parametrize(("log", "is_doubted"), [("built\ntested\n", False), ("built\nbuilt\ntested\n", True)])
+def test_a_miss_with_the_files_of_the_recorded_call_is_not_in_doubt(log, is_doubted):
+    journal = Journal({})
+    first, tool = journal.model({}), journal.tool({}, {"log": "built\n"})
+    journal.model({"log": "built\ntested\n"})
+    run = Rerun(journal)
+    run.match(first)
+    run.match(tool)
+    run.write({"log": log})
+    assert bool(run.doubt()) == is_doubted
+
+
 def test_a_miss_after_half_of_a_parallel_tools_work_is_in_doubt():
     journal = Journal({})
     first, tool = journal.model({}), journal.tool({}, {"index.lock": "1"})
