@@ -14,6 +14,7 @@ from bridge.consensus.voterset import Voters
 from bridge.errors import BridgeError
 from bridge.journal import Entry
 from sidecar.base.config import Config
+from sidecar.base.config.options import authority
 from sidecar.base.errors import PeerUnavailable
 from sidecar.base.records import SessionRow
 from sidecar.base.util.background import spawn, wait_for_event
@@ -322,4 +323,4 @@ def url_of(listener: socket.socket, seen_as: str = "", scheme: str = "http") -> 
     host, port = listener.getsockname()[:2]
     if ipaddress.ip_address(host).is_unspecified:
         host = seen_as
-    return f"{scheme}://{f'[{host}]' if ':' in host else host}:{port}" if host else ""
+    return f"{scheme}://{authority(host, port)}" if host else ""

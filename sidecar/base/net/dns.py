@@ -9,10 +9,13 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
+from math import inf
 from typing import Any
 
 from aiohttp import ThreadedResolver
 from aiohttp.abc import AbstractResolver, ResolveResult
+
+from sidecar.base.util.caches import ExpiringCache
 
 SLOW_LOOKUP_S = 0.2
 """The wait for a lookup before a cached address is used. A nearby name server responds within milliseconds."""
@@ -33,7 +36,7 @@ class FallbackResolver(AbstractResolver):
     def __init__(self, resolver: AbstractResolver | None = None, fallback_after_s: float = SLOW_LOOKUP_S) -> None:
         self._resolver = resolver or ThreadedResolver()
         self._slow_lookup_s = fallback_after_s
-        self._cache: dict[LookupKey, tuple[list[ResolveResult], float]] = {}  # with the time of the lookup
+        self._cache = ExpiringCache[LookupKey, list[ResolveResult]](inf, STALE_MAX_S, time.monotonic)
         self._lookups: dict[LookupKey, asyncio.Task[list[ResolveResult]]] = {}
 
     async def resolve(
@@ -45,7 +48,7 @@ class FallbackResolver(AbstractResolver):
             OSError: the lookup failed and no recent result is cached.
         """
         key = (host, port, int(family))
-        cached = self._recent_addresses(key)
+        cached = self._cache.get(key)
         lookup = self._lookups.get(key) or self._start_lookup(key, family)
         if cached is None:
             await asyncio.wait((lookup,))
@@ -63,10 +66,6 @@ class FallbackResolver(AbstractResolver):
             lookup.cancel()
         await self._resolver.close()
 
-    def _recent_addresses(self, key: LookupKey) -> list[ResolveResult] | None:
-        addresses, at = self._cache.get(key, (None, 0.0))
-        return addresses if time.monotonic() - at < STALE_MAX_S else None
-
     def _start_lookup(self, key: LookupKey, family: socket.AddressFamily) -> asyncio.Task[list[ResolveResult]]:
         host, port, _ = key
         lookup = self._lookups[key] = asyncio.ensure_future(self._resolver.resolve(host, port, family))
@@ -76,4 +75,4 @@ class FallbackResolver(AbstractResolver):
     def _on_lookup_done(self, key: LookupKey, done: asyncio.Future[Any]) -> None:
         self._lookups.pop(key, None)
         if not done.cancelled() and done.exception() is None:
-            self._cache[key] = done.result(), time.monotonic()
+            self._cache.put(key, done.result())

@@ -140,4 +140,9 @@ def backoff(first_s: float, max_s: float) -> Iterator[float]:
     """Yields the pauses between retries, without end: ``first_s``, then twice the last one up to ``max_s``."""
     while True:
         yield first_s
-        first_s = min(2 * first_s, max_s)
+        first_s = next_pause(first_s, first_s, max_s)
+
+
+def next_pause(last_s: float, first_s: float, max_s: float) -> float:
+    """Returns one step of ``backoff``, for a caller whose cap varies. ``last_s`` is 0 before the first retry."""
+    return min(max(first_s, 2 * last_s), max_s)

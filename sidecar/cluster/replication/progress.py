@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from bridge.consensus.quorum import Append, Appended, Granted, Refusal, Refused
 from bridge.journal import Fence, genesis
 from sidecar.base.records import NO_METADATA, AppendMetadata, KeyRow, TaskView
+from sidecar.base.util.background import next_pause
 
 # -----------------------------------------------------------------------------------------------------------------
 # Each voter's replication progress under one fence, and its latest proof of the ownership.
@@ -191,7 +192,7 @@ class InflightWindow:
         return follows and self._deferred_bytes + size_of(append) <= DEFERRED_BYTES_MAX
 
     def defer(self, append: Append) -> None:
-        """Holds an append back, merging it into ``kept``. If ``kept`` is set, ``has_room_for`` must be true."""
+        """Holds an append back, merging it into ``deferred``. If that is set, ``has_room_for`` must be true."""
         if self.deferred is None:
             self.deferred, self._deferred_bytes = append, 0
         else:
@@ -207,7 +208,7 @@ class InflightWindow:
             needed: entries are uncommitted and may need this voter, so the backoff has a lower cap.
         """
         self.stale = self.failing = True
-        self._pause = min(max(PAUSE_FIRST_S, 2 * self._pause), PAUSE_NEEDED_S if needed else PAUSE_MAX_S)
+        self._pause = next_pause(self._pause, PAUSE_FIRST_S, PAUSE_NEEDED_S if needed else PAUSE_MAX_S)
         self.retry_at = now + self._pause * random.uniform(0.75, 1.25)  # noqa: S311 - jitter, not cryptography
 
     def record_success(self) -> None:

@@ -399,7 +399,7 @@ class RequestSender:
     # --- candidate requests -----------------------------------------------------------------------------------
 
     def _spawn(self, window: InflightWindow, request: Coroutine[Any, Any, None]) -> None:
-        """Runs a request in the background. It must decrement ``window.asked`` when it has its reply."""
+        """Runs a request in the background. It must decrement ``window.other_requests`` on its reply."""
         window.other_requests += 1
         request_task = spawn(request)
         self._requests.add(request_task)

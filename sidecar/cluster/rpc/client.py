@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 
 import aiohttp
@@ -20,7 +21,7 @@ from sidecar.base.errors import ErasurePending, PeerFull, PeerUnavailable, Store
 from sidecar.base.net.dns import FallbackResolver
 from sidecar.base.ports import Observer
 from sidecar.base.resources.limits import QUEUE_CHARGE_MAX, SLOWEST_BYTES_PER_S
-from sidecar.base.util.background import wait_for_event
+from sidecar.base.util.background import backoff, wait_for_event
 from sidecar.cluster.rpc.methods import RpcMethod
 from sidecar.cluster.transport import framing
 from sidecar.cluster.transport.channel import (
@@ -763,6 +764,5 @@ def _describe_connect_error(error: aiohttp.ClientConnectorError) -> str:
 
 def reconnect_delay_s(failures: int) -> float:
     """Returns the jittered backoff, in seconds, after this many consecutive failed dials."""
-    first, longest = REDIAL_S
-    longest = min(longest, first * (1 << min(failures, 10)))
+    longest = next(islice(backoff(*REDIAL_S), min(failures, 10), None))
     return longest * random.uniform(0.5, 1)  # noqa: S311 - jitter, not cryptography

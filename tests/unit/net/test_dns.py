@@ -59,6 +59,7 @@ async def test_a_name_server_that_is_slow_or_away_costs_a_moment() -> None:
 
 
 async def test_expired_and_unknown_names_have_no_fallback(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dns, "STALE_MAX_S", 0.0)
     server = NameServer()
     resolver = FallbackResolver(server, fallback_after_s=0.05)
     server.address = ""
@@ -66,7 +67,6 @@ async def test_expired_and_unknown_names_have_no_fallback(monkeypatch: pytest.Mo
         await address(resolver)
     server.address = "10.0.0.1"
     assert await address(resolver) == "10.0.0.1"
-    monkeypatch.setattr(dns, "STALE_MAX_S", 0.0)
     server.address = ""
     with pytest.raises(OSError, match="not known"):
         await address(resolver)
