@@ -21,14 +21,9 @@ Record = TypeVar("Record")
 
 
 class BroadcastQueue(Generic[Record]):
-    """The queued updates of one kind.
+    """The queued updates of one kind. Beyond ``QUEUED_MAX``, the most often sent and oldest are dropped."""
 
-    Args:
-        kept_max: maximum number of updates; beyond it the most often sent and oldest are dropped.
-    """
-
-    def __init__(self, kept_max: int = QUEUED_MAX) -> None:
-        self._queued_max = kept_max
+    def __init__(self) -> None:
         self._by_send_count: list[dict[str, tuple[Record, int]]] = [{}]  # indexed by times sent; newest last
         self._times: dict[str, int] = {}
 
@@ -43,7 +38,7 @@ class BroadcastQueue(Generic[Record]):
         self.drop(subject)
         self._by_send_count[0][subject] = (record, size)
         self._times[subject] = 0
-        if len(self._times) > self._queued_max:
+        if len(self._times) > QUEUED_MAX:
             self.drop(next(iter(next(level for level in reversed(self._by_send_count) if level))))
 
     def drop(self, subject: str) -> None:

@@ -9,7 +9,7 @@ Non-voters talk only to voters, and voters talk to all members, so any number of
 mesh of connections.
 
 Dead and departed members stay in the table, and dead ones are pinged indefinitely, until the table reaches
-``members_max``; then the one that has been gone longest is evicted. They are not in ``buckets``, so members need
+``MEMBERS_MAX``; then the one that has been gone longest is evicted. They are not in ``buckets``, so members need
 not agree on them and a newcomer never learns of them.
 """
 
@@ -57,7 +57,6 @@ class MemberTable:
     Args:
         me: this member's status; it is in the table but is never probed, suspected or evicted.
         timing: the timing parameters.
-        members_max: maximum size of the table.
 
     Attributes:
         buckets: digests of the alive and suspected members.
@@ -66,10 +65,10 @@ class MemberTable:
         dead: the dead members, which are still pinged occasionally.
     """
 
-    def __init__(self, me: MemberStatus, timing: GossipTiming, members_max: int = MEMBERS_MAX) -> None:
+    def __init__(self, me: MemberStatus, timing: GossipTiming) -> None:
         self.buckets = Buckets(MEMBER_BUCKETS)
         self.alive, self.voting, self.dead = Pool(), Pool(), Pool()
-        self._me, self._timing, self._members_max = me.name, timing, members_max
+        self._me, self._timing = me.name, timing
         self._votes = me.role is Role.VOTER
         self._members: dict[str, Member] = {}
         self._states: dict[str, State] = {}
@@ -136,7 +135,7 @@ class MemberTable:
         if status.left:
             return False, []  # ignore a member that left before it was known here
         moved = []
-        if len(self._members) >= self._members_max:
+        if len(self._members) >= MEMBERS_MAX:
             if not self._departed:
                 return False, []
             moved.append(self._forget(next(iter(self._departed))))

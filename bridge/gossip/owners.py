@@ -85,15 +85,14 @@ class OwnerView:
 
     Args:
         me: the member's name.
-        records_max: maximum number of records.
 
     Attributes:
         buckets: digests of the active records.
     """
 
-    def __init__(self, me: str, records_max: int = RECORDS_MAX) -> None:
+    def __init__(self, me: str) -> None:
         self.buckets = Buckets(OWNER_BUCKETS)
-        self._me, self._records_max = me, records_max
+        self._me = me
         self._active: dict[str, OwnershipRecord] = {}  # oldest change first, as is ``_ended``
         self._ended: dict[str, OwnershipRecord] = {}
         self._watermark: dict[str, Stamp] = {}
@@ -173,7 +172,7 @@ class OwnerView:
             self.buckets.put(record.task, *record.fence, record.owner, *record.stamp)
         else:
             self._ended[record.task] = record
-        if len(self) > self._records_max or len(self._ended) > ENDED_MAX:
+        if len(self) > RECORDS_MAX or len(self._ended) > ENDED_MAX:
             self._evict()
         return record
 
