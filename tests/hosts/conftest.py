@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from tests.hosts.support.release import release_0_1, release_0_6
+from tests.hosts.support.release import release_0_6
 from tests.integration.conftest import sidecars_load_one_public_ca, stage
 
 __all__ = [
-    "release_0_1",
     "release_0_6",
     "sidecars_load_one_public_ca",
     "stage",

@@ -9,7 +9,7 @@ from msgspec import Meta
 
 from bridge.consensus.quorum import Append, Appended, Claim, Granted, Refusal, Refused, VoterView
 from bridge.consensus.session import Renewal
-from bridge.journal import NO_FENCE, Entry, Fence, Kind, Tip
+from bridge.journal import Entry, Fence, Kind, Tip
 from sidecar.base.records import (
     AppendMetadata,
     Caller,
@@ -86,7 +86,7 @@ def _as_tuple(items: Codec[Any]) -> Codec[tuple[Any, ...]]:
 
 ENTRIES = list_of(Codec(EntryPacked, pack_entry, EntryPacked.record))
 PREFIX = optional(_as_tuple(ENTRIES))
-CLAIM = struct(Claim, task=SafeText, fence=FENCE, candidate=SafeText, seen=(FENCE, NO_FENCE))
+CLAIM = struct(Claim, task=SafeText, fence=FENCE, candidate=SafeText, seen=FENCE)
 APPEND = struct(
     Append, task=SafeText, fence=FENCE, after_seq=UInt63, after_hash=HASH, entries=ENTRIES, committed=UInt63
 )
@@ -150,7 +150,7 @@ CARD = struct(
     ready=bool,
     draining=bool,
     capacity=Int64,
-    idle=(bool, False),
+    idle=bool,
 )
 _VOTER_VIEW = struct(
     VoterView,

@@ -141,8 +141,8 @@ class Hello(Struct, frozen=True):
     voter: SafeText
     cluster: SafeText
     peer_url: Text
-    lost: tuple[SafeText, ...] = ()
-    encrypts: bool = False
+    lost: tuple[SafeText, ...]
+    encrypts: bool
 
     @classmethod
     def of(cls, identity: Identity, nonce: bytes, versions: tuple[int, int] = VERSIONS) -> Hello:

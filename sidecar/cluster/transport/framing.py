@@ -12,7 +12,7 @@ from functools import reduce
 from operator import attrgetter, or_
 from typing import Annotated, Any, Generic, NamedTuple, TypeVar
 
-from msgspec import Meta, MsgspecError, Raw, Struct, convert, defstruct
+from msgspec import Meta, MsgspecError, Raw, Struct, defstruct
 from msgspec.msgpack import Decoder, Encoder
 from msgspec.structs import astuple
 
@@ -104,7 +104,7 @@ def struct(make: Callable[..., T], tag: int | None = None, /, **fields: Any) -> 
     Args:
         make: builds the record from the decoded fields, in order.
         tag: precedes the fields, and tells the members of a ``one_of`` apart.
-        fields: each attribute's schema or codec. For one that older versions omit, a pair of that and its default.
+        fields: each attribute's schema or codec.
     """
     array, values_of = array_of(tag, **fields), attrgetter(*fields)
     return Codec(
@@ -114,14 +114,8 @@ def struct(make: Callable[..., T], tag: int | None = None, /, **fields: Any) -> 
 
 def array_of(tag: int | None = None, /, **fields: Any) -> Codec[Any]:
     """Returns the codec of a tuple with these fields. The arguments are those of ``struct``."""
-    schema: list[Any] = []
-    nested: list[tuple[int, Codec[Any]]] = []
-    for place, (name, field) in enumerate(fields.items()):
-        kind, *default = field if isinstance(field, tuple) else (field,)
-        codec = kind if isinstance(kind, Codec) else Codec(kind)
-        schema.append((name, codec.shape, *(convert(codec.pack(each), codec.shape) for each in default)))
-        if codec is kind:
-            nested.append((place, codec))
+    schema = [(name, kind.shape if isinstance(kind, Codec) else kind) for name, kind in fields.items()]
+    nested = [(place, kind) for place, kind in enumerate(fields.values()) if isinstance(kind, Codec)]
     head = () if tag is None else (tag,)
 
     def pack(record: tuple[Any, ...]) -> object:

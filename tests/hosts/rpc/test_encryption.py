@@ -41,7 +41,7 @@ def unmasked(stream: bytearray) -> bytes:
 
 @pytest.mark.parametrize("layout", matrix(["peers", "pair"], ci=["pair"]))
 async def test_a_running_cluster_switches_to_tls_and_to_a_new_secret(  # noqa: C901
-    stage, release_0_1, monkeypatch, layout
+    stage, release_0_6, monkeypatch, layout
 ) -> None:
     certificates, agent = Certificates(stage.directory / "certs"), stage.agent("long")
     old, new = stage.directory / "old", stage.directory / "new"
@@ -50,9 +50,9 @@ async def test_a_running_cluster_switches_to_tls_and_to_a_new_secret(  # noqa: C
     usual = Process.popen
 
     def popen(command, **options):
-        """Host c is of 0.1.0 until it gets its certificate."""
+        """Host c is of 0.6.0 until it gets its certificate."""
         if options["env"].get("DHP_SIDECAR_NAME") == "c" and "DHP_SIDECAR_TLS__PORTS" not in options["env"]:
-            return server_of(release_0_1).popen(command, **options)
+            return server_of(release_0_6).popen(command, **options)
         return usual(command, **options)
 
     monkeypatch.setattr(Process, "popen", staticmethod(popen))

@@ -26,12 +26,6 @@ IMPORTED = ("sidecar.cli", "sidecar.main", "alembic.command", "alembic.autogener
 
 
 @pytest.fixture(scope="session")
-def release_0_1(tmp_path_factory):
-    """A directory with the packages of 0.1.0."""
-    return checked_out("0.1.0", tmp_path_factory)
-
-
-@pytest.fixture(scope="session")
 def release_0_2(tmp_path_factory):
     """A directory with the packages of 0.2.0."""
     return checked_out("0.2.0", tmp_path_factory)

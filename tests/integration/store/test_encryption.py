@@ -15,7 +15,7 @@ from sidecar.base.config import content_keys
 from sidecar.testing.postgres import find_binaries, query
 from sidecar.testing.processes import wait_for
 from tests.hosts.support.cluster import cluster
-from tests.hosts.support.release import checked_out, run_from, server_of
+from tests.hosts.support.release import checked_out, server_of
 from tests.integration.local.conftest import AGENT, Local
 from tests.integration.support import commands
 from tests.integration.support.mail_server import mail_server
@@ -219,9 +219,7 @@ async def test_a_kill_during_a_rotation_costs_nothing(stage, url, key_file):
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("old", ["bc", ""], ids=["older release", "without the option"])
-async def test_a_peer_that_writes_in_clear_is_refused(stage, key_file, release_0_4, monkeypatch, old):
-    run_from(release_0_4, old, monkeypatch)
+async def test_a_peer_that_writes_in_clear_is_refused(stage, key_file):
     a, b, c = cluster(stage, [stage.agent("long")] * 3, secret_key_file=key_file)
     await stage.ready()
     await stop(a)
