@@ -1,15 +1,19 @@
-"""Reads the bodies of journal entries, and brings those of earlier releases up to date.
+"""The types of journal entries' bodies, and the function that reads a body and brings it up to date.
 
-Only the parsed copy changes. The stored bytes stay as they are, because the hash chain covers them.
+A body is the parsed JSON object itself, so its type costs nothing at run time and unknown members survive. Nothing
+is validated here, and any member may be absent: a body may be dropped, damaged or of another release.
+
+Three kinds are described elsewhere: ``answered`` in ``bridge.lifecycle.answered``, ``call`` in
+``bridge.calls.stored.bodies``, and ``event`` by ``Show`` in ``bridge.a2a.reconciliation.outcomes``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, Literal, NamedTuple, TypedDict, TypeVar, overload
 
 from bridge.journal import Draft, Entry, Kind
-from bridge.jsontext import Json, parse_stored
+from bridge.jsontext import Json, parse_stored, write
 from bridge.step_kinds import StepKind, kind_of_entry
 
 _MODEL_APIS: Final = ("openai_chat", "openai_responses", "anthropic", "gemini", "gemini_stream", "model")
@@ -21,8 +25,207 @@ _KIND_BY_API: Final = {
 }
 
 
-def parse_entry(entry: Entry | Draft) -> Json:
+class DispatchedBody(TypedDict, total=False):
+    """The first entry: the requested work and its caller."""
+
+    task: str
+    handoff: str  # the hash of the intent
+    key: Json  # an ``envelope.MessageKey``, with its ``generation``
+    intent: Any  # an ``envelope.Intent``
+    group: str
+    context: str | None  # the context that the client has named
+    voters: list[str]
+    list: int  # the version of the member list from which the voters were chosen
+    accepted: Json  # the ``host``, ``boot``, monotonic ``ms`` and journal ``format`` of the sidecar that wrote it
+    protocol: str  # the client's version of A2A; a worker's handoff has none
+    extensions: Sequence[str]
+    unary: str | bool  # see ``turns.resume.PROBED``
+    headers: str  # this and ``digests``: see ``sidecar.runtime.journals.credentials``
+    digests: str | Json
+    via: Json  # the ``gateway`` that has taken the message, and its ``request``
+    proof: str  # that the caller was authenticated: see ``sidecar.runtime.requirements``
+    sender: Json  # see ``lifecycle.sender``
+    parent: Json  # the ``task`` and ``call`` that sent the message, and its ``depth`` in the tree
+    fork: Json  # see ``Handoff.fork``
+    trace: str  # the ``traceparent`` of the task's span
+    trace_parent: str  # that of the client's span
+    for_test: Json  # what ``export --for-test`` has added
+    redacted: Json  # see ``journal.REDACTION``
+    receipts: Sequence[Json]  # the marks that a worker's retry inherits from a dead letter
+    origin: Json  # after an ingest, the fields of dhp-protocol's envelope whose hash is the handoff's id
+    uid: int  # the user, if no operator, that dispatched it through the worker service
+
+
+class ClaimedBody(TypedDict, total=False):
+    """A new owner's first entry."""
+
+    owner: str  # the sidecar's name, or the worker's id
+    attempt: int  # the number of runs so far
+    reason: str
+    peer: str  # the host that a worker's journal is shipped to from here on, or "" for none
+
+
+class BoundBody(TypedDict, total=False):
+    """Says where the newest run is, and how it is watched. An id is "" while it is unknown."""
+
+    endpoint: str  # the agent's address, or the worker's id
+    task: str  # the agent's own id, as is ``context``
+    context: str
+    process: str  # the launched process that has the run
+    fresh: bool  # a run begins. Any other entry continues one, or adds facts about it
+    announces: bool  # an ``answered.Sending`` precedes the run's message
+    from_turn: bool  # see ``ShownOutput.begin_at_turn``
+    replayed: Json  # a ``shown.ReplayedAnswer``
+    marks: bool  # ``answered.Forwarding`` tells which messages were sent
+    splices: Json  # see ``bridge.resume.requests``
+    hooked: bool  # this and the next five: see ``Coverage``
+    checked: bool
+    guarded: bool
+    outlives: bool
+    unattached: bool
+    home: str
+    loaded: dict[str, str]  # the checksums of what the agent has loaded, by place
+    forgotten: Json  # this and the next three are notices: see ``extension.BOUND_NOTICES``
+    restored: Json
+    files: Json
+    unrecorded: Json
+    refused: str  # why a worker's last result broke the contract, so that another is due
+    lease: Json  # the terms of a ``work.Lease``
+
+
+class InputBody(TypedDict, total=False):
+    """A client's later message: the members of its SendMessageRequest, and these."""
+
+    message: Json
+    id: str  # its messageId
+    digest: str  # see ``envelope.digest_of_message``
+    headers: str  # as in ``DispatchedBody``
+
+
+class StepBody(TypedDict, total=False):
+    """A checkpoint, or marks of effects (``bridge.review``), or both."""
+
+    state: Any  # the checkpoint
+    receipts: list[Json]
+    position: Json  # the output that the checkpoint covers: see ``reconciliation.cut``
+    peer: str  # as in ``ClaimedBody``
+
+
+class SpendBody(TypedDict, total=False):
+    """What a worker has used since its last report. The entry with which it stops working has ``ms`` too."""
+
+    usd: float
+    steps: int
+    ms: int
+
+
+class SuspendedBody(SpendBody, total=False):
+    """The task waits for its client, or its worker has suspended it."""
+
+    state: str  # the Task's state
+    repeated: dict[str, str]  # see ``ShownOutput.caught_up``
+    unused: list[int]  # the numbers of the questions whose answers the run has not been sent
+    reason: str  # a worker's, as is ``by``
+    by: str
+
+
+class OrphanedBody(SpendBody, total=False):
+    """The owner gives the handoff up. A second such entry puts it into the queue."""
+
+    reason: str
+    detail: str
+    by: str
+    to: str  # the sidecar that should claim it
+    unsent: bool  # no agent got the newest run, so that is no attempt
+    queue: Json  # a ``queue.Place``
+
+
+class RewoundBody(TypedDict, total=False):
+    """A re-run replaces output that clients have seen."""
+
+    artifact: str  # its public id
+    status: int | None  # the index of the first status that is dropped
+
+
+class CancelBody(TypedDict, total=False):
+    """A client or an operator has asked to cancel the task."""
+
+    by: str
+    metadata: Json  # of the CancelTaskRequest
+    headers: str  # as in ``DispatchedBody``
+
+
+class PushBody(TypedDict, total=False):
+    """A ``push`` or ``pushed`` entry: one change of the ``push.Outbox``, or none to record only its status."""
+
+    set: dict[Literal["id", "host", "sealed"], str]  # adds a receiver, or replaces the one with this id
+    deleted: str  # removes a receiver
+    forgotten: bool  # removes all receivers, because erased events can never be delivered
+    children: bool  # the task has children; if False, they have been canceled
+    id: str  # the receiver that the next three are about: see ``push.Receiver``
+    after: int
+    lost: str
+    final: bool
+
+
+class ReviewBody(TypedDict, total=False):
+    """The handoff waits for an operator. ``bridge.advice`` reads the further members that some reasons have."""
+
+    reason: str
+    detail: str
+    attempt: int  # the number of the run in question
+    effects: list[Json]  # the marks to settle
+    notice: Json  # see ``TaskFold.apply_review_notice``
+    asked: Any  # the details of a worker's request for an approval
+    expires_ms: int  # when that request expires
+
+
+class ResolvedBody(TypedDict, total=False):
+    """An operator's decision about a review or, after the terminal entry, about the ended task."""
+
+    by: str
+    attempt: int
+    effects: list[Json]  # the review's marks, each with the phase ``done`` or ``not_done``
+    responses: list[Json]  # see ``review.resolution``
+    notice: Json  # as in ``ReviewBody``
+    retried: str  # the id of the task that retries a dead letter
+    erased: bool  # see ``lifecycle.erasure``
+    group: str  # tells that an erased journal was a worker's
+
+
+class VotersBody(TypedDict, total=False):
+    """A change of the journal's voters."""
+
+    voters: list[str]
+    lost: list[str]  # the members that are gone for good
+    forced: str  # the operator who made the change without a majority
+
+
+class TerminalBody(SpendBody, total=False):
+    """An entry of a kind in ``TERMINAL``."""
+
+    event: Json  # the last StreamResponse
+    stored: Json  # see ``TaskFold.patch``
+    error: Json  # the JSON-RPC error that the client gets instead
+    streamed: bool  # the entry only closes a stream of Messages
+    elsewhere: Json  # the message has continued this other ``task``, ``after`` this position
+    reason: str  # the sidecar's; for a worker ``worker``, ``operator``, or the exhausted limit of a dead letter
+    detail: str
+    result: Any  # a worker's
+
+
+_Body = TypeVar("_Body")
+
+
+@overload
+def parse_entry(entry: Entry | Draft) -> Json: ...
+@overload
+def parse_entry(entry: Entry | Draft, _as: type[_Body], /) -> _Body: ...
+def parse_entry(entry: Entry | Draft, _as: object = None) -> Any:
     """Returns an entry's body as this release would write it. A body that was dropped is empty.
+
+    A caller that knows the entry's kind also passes the type of its body, for the type checker. Only the parsed
+    copy changes. The stored bytes stay as they are, because the hash chain covers them.
 
     Raises:
         MalformedJson: the body is not a JSON object.
@@ -39,21 +242,15 @@ def parse_entry(entry: Entry | Draft) -> Json:
 
 
 class Bound(NamedTuple):
-    """The members of a ``bound`` entry that say where a run is. Each is "" while it is unknown.
+    """The members of a ``BoundBody`` that say where a run is, with "" for one that is absent."""
 
-    Attributes:
-        endpoint: the agent's address, or the worker's id.
-        task, context: the agent's own ids.
-        process: the launched process that has the run.
-    """
-
-    endpoint: str = ""
-    task: str = ""
-    context: str = ""
-    process: str = ""
+    endpoint: str
+    task: str
+    context: str
+    process: str
 
     @classmethod
-    def of(cls, body: Mapping[str, Any]) -> Bound:
+    def of(cls, body: BoundBody) -> Bound:
         """Returns the members in an entry's body."""
         return cls(
             body.get("endpoint", ""), body.get("task", ""), body.get("context", ""), body.get("process", "")
@@ -61,5 +258,10 @@ class Bound(NamedTuple):
 
 
 def begins_run(kind: Kind, body: Mapping[str, Any]) -> bool:
-    """Returns whether an entry begins a run. Any other ``bound`` entry continues one, or adds facts about it."""
+    """Returns whether an entry begins a run."""
     return kind is Kind.BOUND and body.get("fresh") is True
+
+
+def claimed_draft(owner: str, attempt: int, reason: str) -> Draft:
+    """Returns a ``claimed`` entry."""
+    return Draft(Kind.CLAIMED, write(ClaimedBody(owner=owner, attempt=attempt, reason=reason)))

@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from hashlib import sha256
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import orjson
 
@@ -148,17 +148,7 @@ def entry_hash(seq: int, fence: Fence, kind: str, at: int, body_hash: str, prev:
 
 
 def chain(tip: Tip, fence: Fence, at: int, drafts: Sequence[Draft]) -> list[Entry]:
-    """Turns drafts into entries that continue a journal.
-
-    Args:
-        tip: the journal's current tip.
-        fence: the appending owner's fence.
-        at: milliseconds since 1970 UTC.
-        drafts: the drafts to append, in order.
-
-    Returns:
-        One entry per draft, linked to ``tip`` and to each other.
-    """
+    """Turns drafts into entries that continue a journal, one for each. ``at`` is as in ``Entry``."""
     entries: list[Entry] = []
     seq, prev = tip.seq, tip.hash
     for kind, body in drafts:
@@ -218,7 +208,7 @@ _LINE_MEMBERS = frozenset({"task", "seq", "fence", "kind", "at", "body_hash", "p
 _SAFE_TEXT = re.compile(r"[A-Za-z0-9._:-]*\Z")
 
 
-REDACTION = "redacted"
+REDACTION: Final = "redacted"
 """The member of a redacted export's ``dispatched`` entry, and of each of its lines. No store takes such a line."""
 REDACTED_LINE = b'{"redacted":true,'
 

@@ -29,12 +29,7 @@ _FRAMING: Final = ("content-length", "content-encoding", "transfer-encoding", "c
 
 
 def open_question(attempt: int, marks: Iterable[Mark]) -> dict[str, Any] | None:
-    """Returns the body of a ``review`` entry for the marks with an unknown outcome, or None if there are none.
-
-    Args:
-        attempt: number of the run that reported the marks.
-        marks: the marks of one event.
-    """
+    """Returns the body of a ``review`` entry for the marks with an unknown outcome, or None if there are none."""
     unknown = (mark for mark in marks if mark.get("phase") == UNKNOWN)
     unsure = [{name: mark[name] for name in ("step", "key") if name in mark} for mark in unknown]
     if not unsure:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import quote
 
-from bridge.entries import parse_entry
+from bridge.entries import ReviewBody, TerminalBody, parse_entry
 from bridge.journal import Entry, Kind
 from bridge.jsontext import Json
 
@@ -22,19 +22,18 @@ _ESCAPES: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;"})
 def chat_message(task: str, entry: Entry, console: str) -> Json:
     """Returns the message about a ``review`` entry, or about the entry that ends a dead letter.
 
-    Args:
-        task: the public task id.
-        entry: that entry.
-        console: the console's URL; "" if there is none.
+    ``console`` is the console's URL, or "" if there is none.
     """
-    body, name = parse_entry(entry), quote(task, safe="")
+    name = quote(task, safe="")
     if entry.kind is Kind.REVIEW:
+        body = parse_entry(entry, ReviewBody)
         headline, command = f"Task {name[:8]} waits for a review.", f"dhp-sidecar review show {name}"
         steps = [f"{each['step']}: {each.get('call', '')}".rstrip(": ") for each in body.get("effects") or ()]
         lines = [f"Reason: {body.get('reason')}", body.get("detail"), *steps]
     else:
         headline, command = f"Task {name[:8]} was given up, and is a dead letter.", f"dhp-sidecar show {name}"
-        lines = [body.get("detail") or (body.get("error") or {}).get("message") or body.get("reason")]
+        end = parse_entry(entry, TerminalBody)
+        lines = [end.get("detail") or (end.get("error") or {}).get("message") or end.get("reason")]
     link = f"{console}/tasks/{name}".translate(_ESCAPES)
     action = f"<{link}|Open it in the console>" if console else f"Run: {command}"
     details = _plain("\n".join(_line(str(each)) for each in lines if each) or "No reason is recorded.")

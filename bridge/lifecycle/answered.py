@@ -9,12 +9,11 @@ its message's id, so ``decode`` looks at the other fields first.
 from __future__ import annotations
 
 from dataclasses import asdict, dataclass
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from bridge.journal import Draft, Kind
-from bridge.jsontext import write
+from bridge.jsontext import Json, write
 
-Body = dict[str, Any]
 ForwardStage = Literal["held", "sent", "settled"]
 
 GRANT: Final = "credentials"
@@ -41,7 +40,7 @@ class InputRefused:
 
     message_id: str
     position: int
-    error: Body
+    error: Json
     withdrawn: bool = True
 
 
@@ -59,7 +58,7 @@ class Forwarding:
     stage: ForwardStage
 
 
-def input_key(body: Body) -> str:
+def input_key(body: Json) -> str:
     """Names an input's message. An id can be reused, and a position can change until it is committed."""
     return f"{body.get('digest', '')} {body['id']}"
 
@@ -74,7 +73,7 @@ class CredentialsAccepted:
     """
 
     at: int | None
-    stored: Body
+    stored: Json
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +104,7 @@ class HeadersReceived:
     """
 
     position: int = 0
-    response: Body | None = None
+    response: Json | None = None
     cookies: str | None = None
 
 
@@ -183,7 +182,7 @@ Record = (
     | Forwarding | Sending | SenderLost | SenderBack
 )  # fmt: skip
 
-_FIXED: Final[dict[Record, Body]] = {
+_FIXED: Final[dict[Record, Json]] = {
     OpenToAll(): {"messageId": GRANT, "open": True},
     ContextReserved(): {"messageId": "context"},
     ClientsReleased(): {"messageId": "paused", "paused": True},
@@ -205,7 +204,7 @@ def draft(record: Record) -> Draft:
     return Draft(Kind.ANSWERED, write(encode(record)))
 
 
-def encode(record: Record) -> Body:
+def encode(record: Record) -> Json:
     """Returns the stored body of a record. Names and order of the fields are those of every release."""
     match record:
         case ResponseSent(message_id, generation):
@@ -232,7 +231,7 @@ def encode(record: Record) -> Body:
             return {**_FIXED[record]}
 
 
-def decode(body: Body) -> Record:
+def decode(body: Json) -> Record:
     """Returns the record that the body of an ``answered`` entry holds."""
     tag = body.get("messageId", "")
     if "error" in body:

@@ -78,10 +78,7 @@ def amount(name: str, value: object, *, whole: bool = False) -> Any:
 
 
 def read_budget(raw: object) -> Budget:
-    """Parses the budget of a contract.
-
-    Args:
-        raw: a mapping whose keys are among ``CAPS``.
+    """Parses the budget of a contract, a mapping whose keys are among ``CAPS``.
 
     Raises:
         BadBudget: ``raw`` is not a mapping, names an unknown cap, or has an invalid value.

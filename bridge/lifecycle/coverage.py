@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from bridge.calls.stored.ledger import CallPhase
+from bridge.entries import BoundBody, ReviewBody
 from bridge.lifecycle import answered
 
 UNRECORDED: Final = "unrecorded"
@@ -77,7 +78,7 @@ class Coverage:
         """Whether a review depends on the journal having each unrecorded use before it happens."""
         return self.asks_review or self.is_guarded
 
-    def on_bound(self, body: Mapping[str, Any]) -> None:
+    def on_bound(self, body: BoundBody) -> None:
         """Applies a ``bound`` entry."""
         self.was_unattached |= "unattached" in body
         self.is_checked |= "checked" in body
@@ -144,7 +145,7 @@ class Coverage:
         """Notes that no agent has begun the newest run."""
         self.is_unconfirmed = False
 
-    def on_resolved(self, review: Mapping[str, Any]) -> None:
+    def on_resolved(self, review: ReviewBody) -> None:
         """Applies the end of a review. Any other review of a run without a sign has come before its message."""
         self.is_unconfirmed = False
         if review.get("reason") == UNRECORDED:

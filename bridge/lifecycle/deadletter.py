@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from bridge.entries import parse_entry
+from bridge.entries import ResolvedBody, TerminalBody, parse_entry
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.lifecycle.work import is_worker_journal
 
@@ -19,7 +19,7 @@ def dead_letter_info(entries: Sequence[Entry]) -> dict[str, Any] | None:
     end = next((entry for entry in reversed(entries) if entry.kind in TERMINAL), None)
     if end is None or end.body is None:
         return None
-    body = parse_entry(end)
+    body = parse_entry(end, TerminalBody)
     if is_worker_journal(entries):
         # A failure declared by the worker or an operator is not a dead letter; only an exhausted limit is.
         used_up = body.get("reason") not in (None, "worker", "operator")
@@ -31,13 +31,13 @@ def dead_letter_info(entries: Sequence[Entry]) -> dict[str, Any] | None:
     return None
 
 
-def settled_by(entries: Sequence[Entry]) -> dict[str, Any] | None:
-    """Returns the operator's decision ``{by, retried?}``, or None; ``retried`` is the id of the new task."""
+def settled_by(entries: Sequence[Entry]) -> ResolvedBody | None:
+    """Returns the operator's decision about an ended task, or None."""
     for entry in reversed(entries):
         if entry.kind in TERMINAL:
             return None
         if entry.kind is Kind.RESOLVED and entry.body is not None:
-            return parse_entry(entry)
+            return parse_entry(entry, ResolvedBody)
     return None
 
 

@@ -15,6 +15,7 @@ from hashlib import sha256
 from typing import Any, NamedTuple, NotRequired, TypedDict
 
 from bridge.canonical import canonical
+from bridge.entries import DispatchedBody
 from bridge.errors import BrokenChain
 from bridge.lifecycle.budget import CAPS
 from bridge.lifecycle.chosen_ids import chosen_id, public_id
@@ -83,7 +84,7 @@ def intent_of_adopted(task: str, message: Mapping[str, Any] | None) -> Intent:
     return _intent(ADOPTED_KIND, {"taskId": task} if message is None else {"message": {**message, "taskId": task}})
 
 
-def beginning_known(dispatched: Mapping[str, Any]) -> bool:
+def beginning_known(dispatched: DispatchedBody) -> bool:
     """Returns whether the task's first message is known, which is required to start another run.
 
     Args:
@@ -146,7 +147,7 @@ def task_id(key: MessageKey, generation: int) -> str:
     return f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}"
 
 
-def verify_envelope(dispatched: Mapping[str, Any]) -> None:
+def verify_envelope(dispatched: DispatchedBody) -> None:
     """Checks that the ids in a ``dispatched`` body match its intent and its key.
 
     Raises:

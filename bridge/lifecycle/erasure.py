@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from bridge.entries import parse_entry
+from bridge.entries import ResolvedBody, parse_entry
 from bridge.errors import BrokenChain
 from bridge.journal import Entry, Kind
 from bridge.lifecycle.handoff import Handoff
@@ -25,9 +25,7 @@ def erasure_body(by: str) -> dict[str, Any]:
 def keeps_body(kind: Kind, *, ended: bool) -> bool:
     """Returns whether an entry keeps its body when the task is erased.
 
-    Args:
-        kind: the entry's kind.
-        ended: whether the entry follows the terminal entry. An earlier ``resolved`` holds effect results.
+    ``ended`` says that the entry follows the terminal entry. An earlier ``resolved`` holds effect results.
     """
     return kind is Kind.CLAIMED or (kind is Kind.RESOLVED and ended)
 
@@ -41,7 +39,7 @@ def erased_by(entries: Sequence[Entry]) -> tuple[str, int] | None:
     """Returns the operator and time (ms since 1970 UTC) of the erasure, or None if this copy lacks them."""
     for entry in reversed(entries):
         if entry.kind is Kind.RESOLVED and entry.body is not None:
-            body = parse_entry(entry)
+            body = parse_entry(entry, ResolvedBody)
             if body.get("erased") is True:
                 return str(body.get("by")), entry.at
     return None

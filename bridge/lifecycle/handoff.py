@@ -6,19 +6,33 @@ field changes, so a rejected entry leaves the handoff unchanged.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from bridge.calls.stored.ledger import FORMAT, REVIEW_ENTRY, CallLedger, CallPhase, check_format
-from bridge.entries import Bound, begins_run, parse_entry
+from bridge.entries import (
+    Bound,
+    BoundBody,
+    CancelBody,
+    ClaimedBody,
+    DispatchedBody,
+    OrphanedBody,
+    PushBody,
+    ResolvedBody,
+    ReviewBody,
+    StepBody,
+    begins_run,
+    parse_entry,
+)
 from bridge.errors import BrokenChain, IllegalTransition
 from bridge.journal import NO_FENCE, REVIEWS, TERMINAL, UNLOADED, Entry, Fence, Kind, Tip, check_link, genesis
+from bridge.jsontext import Json
 from bridge.lifecycle import answered
 from bridge.lifecycle.answered import ForwardStage
 from bridge.lifecycle.attempts import OPERATOR, AttemptPhase, ExemptRuns, Headway
 from bridge.lifecycle.coverage import Coverage
-from bridge.lifecycle.push import PUSHES, Body, Outbox, apply_push_entry
+from bridge.lifecycle.push import PUSHES, Outbox
 from bridge.lifecycle.queue import Place
 from bridge.lifecycle.sender import Sender
 from bridge.lifecycle.states import TRANSITIONS, State
@@ -38,8 +52,6 @@ class Handoff:
     Attributes:
         task_id: the public task id, from which the journal's first hash is derived.
         handoff_id: hash of the intent; "" before the dispatch.
-        dispatched: body of the ``dispatched`` entry.
-        state: the current state in ``TRANSITIONS``.
         tip: fence, position and hash of the last applied entry.
         fence: the owner's fence; any other fence must begin with a ``claimed`` entry.
         owner: name of the sidecar that claimed last; "" before the first claim.
@@ -79,7 +91,7 @@ class Handoff:
     task_id: str
     tip: Tip
     handoff_id: str = ""
-    dispatched: Body = field(default_factory=dict)
+    dispatched: DispatchedBody = field(default_factory=DispatchedBody)
     state: State = State.ABSENT
     fence: Fence = NO_FENCE
     owner: str = ""
@@ -87,16 +99,16 @@ class Handoff:
     tally: ExemptRuns = field(default_factory=ExemptRuns)
     headway: Headway = field(default_factory=Headway, compare=False, kw_only=True)
     cut: int = 0
-    step: Body | None = None
-    bound: Body | None = None
-    inputs: list[Body] = field(default_factory=list)
-    due: dict[int, Body] = field(default_factory=dict)
+    step: StepBody | None = None
+    bound: BoundBody | None = None
+    inputs: list[Json] = field(default_factory=list)
+    due: dict[int, Json] = field(default_factory=dict)
     input_positions: list[int] = field(default_factory=list, kw_only=True)
     forwards: dict[str, ForwardStage] = field(default_factory=dict, kw_only=True)
-    refused: list[Body] = field(default_factory=list)
-    grants: list[Body] = field(default_factory=list)
-    cancel: Body | None = None
-    review: Body | None = None
+    refused: list[Json] = field(default_factory=list)
+    grants: list[Json] = field(default_factory=list)
+    cancel: CancelBody | None = None
+    review: ReviewBody | None = None
     reviews: int = field(default=0, kw_only=True)
     terminal: Kind | None = None
     answered: dict[str, bool] = field(default_factory=dict)
@@ -150,10 +162,9 @@ class Handoff:
         return self.dispatched.get("context") or self.task_id
 
     @property
-    def fork(self) -> Body:
+    def fork(self) -> Json:
         """For a fork, the original's ``task``, when its first message ``began``, and the ``step``; else empty."""
-        found: Body = self.dispatched.get("fork", {})
-        return found
+        return self.dispatched.get("fork", {})
 
     @property
     def has_own_context(self) -> bool:
@@ -185,11 +196,11 @@ class Handoff:
         """
         return max(0, self.size - self.exempt)
 
-    def was_refused(self, body: Body) -> bool:
+    def was_refused(self, body: Json) -> bool:
         """Returns whether the agent refused this element of ``inputs``. A retry is equal, but another element."""
         return any(each is body for each in self.refused)
 
-    def apply(self, entry: Entry, body: Body | None = None, *, trusted: bool = False) -> None:
+    def apply(self, entry: Entry, body: Json | None = None, *, trusted: bool = False) -> None:
         """Applies the next entry, or raises and changes nothing.
 
         Args:
@@ -249,7 +260,7 @@ class Handoff:
             )
 
 
-def attempts_delta(kind: Kind, body: Body) -> int:
+def attempts_delta(kind: Kind, body: Mapping[str, Any]) -> int:
     """Returns the change in the number of attempts that an entry causes: 1, 0 or -1.
 
     Binding a new run adds an attempt. Orphaning a run whose request was never sent takes it back.
@@ -257,20 +268,20 @@ def attempts_delta(kind: Kind, body: Body) -> int:
     return begins_run(kind, body) - int(kind is Kind.ORPHANED and body.get("unsent") is True)
 
 
-def _body_of(entry: Entry) -> Body:
+def _body_of(entry: Entry) -> Json:
     if entry.body is None and entry.kind is not Kind.STEP:
         raise BrokenChain(entry.seq, f"the body of the {entry.kind} entry is missing")
     return parse_entry(entry)
 
 
-def _text(entry: Entry, body: Body, name: str) -> str:
+def _text(entry: Entry, body: Mapping[str, object], name: str) -> str:
     value = body.get(name)
     if type(value) is not str or not value:
         raise BrokenChain(entry.seq, f"the {entry.kind} entry has no {name}")
     return value
 
 
-def _on_dispatched(handoff: Handoff, entry: Entry, body: Body) -> None:
+def _on_dispatched(handoff: Handoff, entry: Entry, body: DispatchedBody) -> None:
     handoff_id = _text(entry, body, "handoff")
     if _text(entry, body, "task") != handoff.task_id:
         raise BrokenChain(entry.seq, "the dispatched entry names a different task than this journal")
@@ -279,7 +290,7 @@ def _on_dispatched(handoff: Handoff, entry: Entry, body: Body) -> None:
     handoff.exempt += 2 * len(entry.body or b"")
 
 
-def _on_claimed(handoff: Handoff, entry: Entry, body: Body) -> None:
+def _on_claimed(handoff: Handoff, entry: Entry, body: ClaimedBody) -> None:
     owner, session = _text(entry, body, "owner"), entry.fence.session
     # A worker's run is no agent's task. Its fence has the session of a sidecar, which outlives the worker.
     is_taken = handoff.state is State.RUNNING and handoff.binding.task and session != handoff.fence.session
@@ -293,7 +304,7 @@ def _on_claimed(handoff: Handoff, entry: Entry, body: Body) -> None:
         handoff.coverage.on_owner_lost()
 
 
-def _bound(handoff: Handoff, entry: Entry, body: Body) -> None:
+def _bound(handoff: Handoff, entry: Entry, body: BoundBody) -> None:
     handoff.attempts += attempts_delta(entry.kind, body)
     handoff.bound, handoff.due, handoff.called = body, {}, False
     handoff.is_unsent = "announces" in body
@@ -303,7 +314,7 @@ def _bound(handoff: Handoff, entry: Entry, body: Body) -> None:
         handoff.forwards = {}
 
 
-def _on_orphaned(handoff: Handoff, entry: Entry, body: Body) -> None:
+def _on_orphaned(handoff: Handoff, entry: Entry, body: OrphanedBody) -> None:
     if handoff.state is State.ORPHANED and (entry.body is not None or "queue" in body):
         try:
             handoff.place = Place(*(body["queue"][name] for name in Place._fields))
@@ -314,7 +325,7 @@ def _on_orphaned(handoff: Handoff, entry: Entry, body: Body) -> None:
         handoff.coverage.on_unsent()
 
 
-def _input(handoff: Handoff, entry: Entry, body: Body) -> None:
+def _input(handoff: Handoff, entry: Entry, body: Json) -> None:
     _text(entry, body, "id")
     handoff.inputs.append(body)
     handoff.input_positions.append(entry.seq)
@@ -324,7 +335,7 @@ def _input(handoff: Handoff, entry: Entry, body: Body) -> None:
     handoff.due = {**handoff.due, entry.seq: body}
 
 
-def _step(handoff: Handoff, entry: Entry, body: Body) -> None:
+def _step(handoff: Handoff, entry: Entry, body: StepBody) -> None:
     if entry.body is not None and "state" not in body:
         return  # receipts alone: nothing to resume from
     handoff.cut, handoff.step = entry.seq, body if entry.body is not None else None
@@ -332,18 +343,18 @@ def _step(handoff: Handoff, entry: Entry, body: Body) -> None:
         handoff.calls.checkpoint()
 
 
-def _on_suspended(handoff: Handoff, _: Entry, __: Body) -> None:
+def _on_suspended(handoff: Handoff, _: Entry, __: Json) -> None:
     # A message sent before the agent's question does not answer it and must not resume the task.
     handoff.due, handoff.forwards = {}, {}
 
 
-def _cancel(handoff: Handoff, _: Entry, body: Body) -> None:
+def _cancel(handoff: Handoff, _: Entry, body: CancelBody) -> None:
     handoff.cancel = handoff.cancel or body
     if handoff.state is State.RUNNING:
         handoff.coverage.obstacles.add("it was canceled while its agent was working")
 
 
-def _on_answered(handoff: Handoff, entry: Entry, body: Body) -> None:
+def _on_answered(handoff: Handoff, entry: Entry, body: Json) -> None:
     _text(entry, body, "messageId")
     match answered.decode(body):
         case answered.ResponseSent(message_id):
@@ -366,17 +377,28 @@ def _on_answered(handoff: Handoff, entry: Entry, body: Body) -> None:
             pass
 
 
-def _review(handoff: Handoff, entry: Entry, body: Body) -> None:
-    if entry.kind is Kind.RESOLVED and handoff.calls is not None:
+def _on_push(handoff: Handoff, entry: Entry, body: PushBody) -> None:
+    try:
+        handoff.push = (handoff.push or Outbox()).after_push_entry(entry.seq, entry.kind, body)
+    except (KeyError, TypeError, ValueError):
+        raise BrokenChain(entry.seq, f"the {entry.kind} entry does not describe a push receiver") from None
+
+
+def _on_review(handoff: Handoff, _: Entry, body: ReviewBody) -> None:
+    handoff.review = body
+    handoff.reviews += 1
+
+
+def _on_resolved(handoff: Handoff, _: Entry, body: ResolvedBody) -> None:
+    if handoff.calls is not None:
         handoff.calls.settle(decisions(body), (handoff.review or {}).get("reason", ""))
-    if entry.kind is Kind.RESOLVED and handoff.review is not None:
+    if handoff.review is not None:
         handoff.coverage.on_resolved(handoff.review)
         handoff.sender.on_resolved(handoff.review)
-    handoff.review = body if entry.kind is Kind.REVIEW else None
-    handoff.reviews += entry.kind is Kind.REVIEW
+    handoff.review = None
 
 
-def _call(handoff: Handoff, entry: Entry, body: Body) -> None:
+def _call(handoff: Handoff, entry: Entry, body: Json) -> None:
     phase = body.get("phase")
     if phase == CallPhase.FORMAT:
         check_format(body["format"])
@@ -399,11 +421,11 @@ def _call(handoff: Handoff, entry: Entry, body: Body) -> None:
         handoff.called |= phase not in _SHOW_NO_WORK
 
 
-def _on_ended(handoff: Handoff, entry: Entry, _: Body) -> None:
+def _on_ended(handoff: Handoff, entry: Entry, _: Json) -> None:
     handoff.terminal, handoff.review = entry.kind, None
 
 
-_CHANGES: Final[dict[Kind, Callable[[Handoff, Entry, Body], None]]] = {
+_CHANGES: Final[dict[Kind, Callable[[Handoff, Entry, Any], None]]] = {
     Kind.DISPATCHED: _on_dispatched,
     Kind.CLAIMED: _on_claimed,
     Kind.BOUND: _bound,
@@ -414,7 +436,8 @@ _CHANGES: Final[dict[Kind, Callable[[Handoff, Entry, Body], None]]] = {
     Kind.SUSPENDED: _on_suspended,
     Kind.CANCEL: _cancel,
     Kind.ANSWERED: _on_answered,
-    **dict.fromkeys(PUSHES, apply_push_entry),
-    **dict.fromkeys(REVIEWS, _review),
-    **{kind: _on_ended for kind in Kind if kind in TERMINAL},
+    **dict.fromkeys(PUSHES, _on_push),
+    Kind.REVIEW: _on_review,
+    Kind.RESOLVED: _on_resolved,
+    **dict.fromkeys(TERMINAL, _on_ended),
 }

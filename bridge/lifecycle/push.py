@@ -14,13 +14,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
-from typing import Any, Final, Protocol
+from typing import Final
 
-from bridge.errors import BrokenChain
-from bridge.journal import TERMINAL, Draft, Entry, Kind
+from bridge.entries import PushBody
+from bridge.journal import TERMINAL, Draft, Kind
 from bridge.jsontext import write
-
-Body = dict[str, Any]
 
 PUSHES: Final = (Kind.PUSH, Kind.PUSHED)
 
@@ -103,12 +101,12 @@ class Outbox:
             if each.after < self.shown and (not each.lost or (self.has_ended and not each.final))
         ]
 
-    def takes(self, body: Body, maximum: int) -> bool:
+    def takes(self, body: PushBody, maximum: int) -> bool:
         """Returns whether a change keeps the number of receivers within ``maximum``."""
         config = body.get("set")
         return config is None or config["id"] in self.receivers or len(self.receivers) < maximum
 
-    def is_applied(self, body: Body) -> bool:
+    def is_applied(self, body: PushBody) -> bool:
         """Returns whether a client's change (``setting`` or ``deletion``) is already in effect."""
         if "set" in body:
             existing = self.receivers.get(body["set"]["id"])
@@ -129,7 +127,7 @@ class Outbox:
             self.has_children and kind in _STOPS_CHILDREN,
         )
 
-    def after_push_entry(self, seq: int, kind: Kind, body: Body) -> Outbox:
+    def after_push_entry(self, seq: int, kind: Kind, body: PushBody) -> Outbox:
         """Returns the outbox after a ``push`` or ``pushed`` entry.
 
         Raises:
@@ -155,71 +153,38 @@ class Outbox:
             )
         return replace(self, standing=standing, receivers=receivers)
 
-    def draft(self, seq: int, body: Body) -> Draft:
+    def draft(self, seq: int, body: PushBody) -> Draft:
         """Returns the entry for a change: ``push`` if deliveries are pending after it, else ``pushed``.
 
-        Args:
-            seq: the position that the entry will have.
-            body: built by one of the functions below, or ``{}`` to record only the delivery status.
+        ``seq`` is the position that the entry will have.
         """
         after = self.after_push_entry(seq, Kind.PUSH, body)
         return Draft(Kind.PUSH if after.is_pending else Kind.PUSHED, write(body))
 
 
-class HasOutbox(Protocol):
-    """An object with an outbox; implemented by ``Handoff``."""
-
-    push: Outbox | None
-
-
-def apply_push_entry(handoff: HasOutbox, entry: Entry, body: Body) -> None:
-    """Applies a ``push`` or ``pushed`` entry to a handoff's outbox.
-
-    Raises:
-        BrokenChain: the entry's body is malformed; nothing was changed.
-    """
-    try:
-        handoff.push = (handoff.push or Outbox()).after_push_entry(entry.seq, entry.kind, body)
-    except (KeyError, TypeError, ValueError):
-        raise BrokenChain(entry.seq, f"the {entry.kind} entry does not describe a push receiver") from None
-
-
-def setting(id_: str, host: str, sealed: str) -> Body:
+def setting(id_: str, host: str, sealed: str) -> PushBody:
     """Returns the entry body that adds a receiver or replaces the one with this id."""
     return {"set": {"id": id_, "host": host, "sealed": sealed}}
 
 
-def with_default_id(change: Body, id_: str) -> Body:
+def with_default_id(change: PushBody, id_: str) -> PushBody:
     """Returns a ``setting`` body with ``id_`` filled in if the client gave no id."""
     return {"set": {**change["set"], "id": change["set"]["id"] or id_}}
 
 
-def deletion(id_: str) -> Body:
+def deletion(id_: str) -> PushBody:
     """Returns the entry body that removes a receiver."""
     return {"deleted": id_}
 
 
-def clear_receivers_body() -> Body:
-    """Returns the entry body that removes all receivers, because erased events can never be delivered."""
-    return {"forgotten": True}
-
-
-def children_body(*, open_: bool) -> Body:
-    """Returns the entry body that says that a task has children, or that they have been canceled."""
-    return {"children": open_}
-
-
-def delivery(id_: str, after: int) -> Body:
+def delivery(id_: str, after: int) -> PushBody:
     """Returns the entry body that records delivery to a receiver up to position ``after``."""
     return {"id": id_, "after": after}
 
 
-def loss(id_: str, reason: str, *, final: bool) -> Body:
+def loss(id_: str, reason: str, *, final: bool) -> PushBody:
     """Returns the entry body that gives up delivery to a receiver.
 
-    Args:
-        id_: the receiver's id.
-        reason: the last error.
-        final: if False, delivery is tried again when the task ends.
+    Unless it is ``final``, delivery is tried again when the task ends.
     """
     return {"id": id_, "lost": reason, "final": final}

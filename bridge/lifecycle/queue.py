@@ -14,6 +14,7 @@ from hashlib import sha256
 from itertools import chain, groupby, zip_longest
 from typing import Final, NamedTuple
 
+from bridge.entries import OrphanedBody
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 
@@ -78,8 +79,8 @@ class Place(NamedTuple):
 
 def queue_entries(place: Place, by: str, *, unsent: bool = False) -> list[Draft]:
     """Returns the entries that give a task up and queue it. ``unsent`` takes back a run that no agent began."""
-    released = {"reason": QUEUED, "by": by} | ({"unsent": True} if unsent else {})
-    queued = {"reason": QUEUED, "queue": place._asdict()}
+    released = OrphanedBody(reason=QUEUED, by=by) | ({"unsent": True} if unsent else {})
+    queued = OrphanedBody(reason=QUEUED, queue=place._asdict())
     return [Draft(Kind.ORPHANED, write(released)), Draft(Kind.ORPHANED, write(queued))]
 
 

@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from hashlib import sha256
-from typing import Any
 
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
@@ -40,8 +39,6 @@ class Wait:
 class Reattach:
     """Ask the bound agent for its task and follow it, journaling differences as events. Not a new attempt."""
 
-    bound: dict[str, Any]
-
 
 @dataclass(frozen=True, slots=True)
 class Resume:
@@ -67,13 +64,7 @@ class Enqueue:
 
 @dataclass(frozen=True, slots=True)
 class Cancel:
-    """Carry out the client's cancellation.
-
-    Attributes:
-        bound: the binding of the run to cancel; None if there is no run.
-    """
-
-    bound: dict[str, Any] | None
+    """Carry out the client's cancellation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,25 +146,19 @@ _DEFAULT_LIMITS = Limits()
 
 
 def decide(handoff: Handoff, seen: Situation, limits: Limits = _DEFAULT_LIMITS) -> Decision:
-    """Returns the action that this sidecar should take on a handoff now.
-
-    Args:
-        handoff: the folded journal.
-        seen: the facts beyond the journal.
-        limits: the operator's limits.
-    """
+    """Returns the action that this sidecar should take on a handoff now."""
     waiting = _nothing_to_do(handoff, seen)
     if waiting is not None:
         return waiting
     # A sidecar that can reach the live run skips the stagger, because the other standbys would repeat the run.
     reachable = handoff.bound is not None and seen.bound_run is not BoundRun.GONE
-    delay = 0 if seen.mine or reachable else my_delay_ms(seen.rank, limits.stagger_ms) - seen.orphaned_ms
+    delay = 0 if seen.mine or reachable else seen.rank * limits.stagger_ms - seen.orphaned_ms
     if delay > 0:
         return Wait("not_first", delay)
     if handoff.cancel_pending:
-        return Cancel(handoff.bound)
-    if handoff.bound is not None and reachable:
-        return Reattach(handoff.bound)
+        return Cancel()
+    if reachable:
+        return Reattach()
     if handoff.attempts == 0 and seen.unacknowledged_ms > limits.dispatch_max_ms:
         return DeadLetter("unacknowledged")
     if not seen.repeatable:
@@ -242,11 +227,6 @@ def own_share_first(tasks: Sequence[str], standbys: Sequence[str], name: str) ->
 
     Taking over all handoffs of a dead host takes longer than the stagger, so standbys that used the same order
     would contend for each handoff.
-
-    Args:
-        tasks: ids of the claimable tasks.
-        standbys: names of the sidecars that could run them.
-        name: this standby's name.
     """
     if name not in standbys:
         return [*tasks]
@@ -254,8 +234,3 @@ def own_share_first(tasks: Sequence[str], standbys: Sequence[str], name: str) ->
     own = sorted(task for task in tasks if not place[task])
     others = [task for task in tasks if place[task]]
     return own + sorted(others, key=lambda task: (-place[task], task), reverse=True)
-
-
-def my_delay_ms(rank: int, stagger_ms: int = STAGGER_MS) -> int:
-    """Returns how long the standby at this rank waits for the standbys before it to claim."""
-    return rank * stagger_ms

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from bridge.entries import parse_entry
+from bridge.entries import OrphanedBody, parse_entry
 from bridge.journal import Entry, Kind
 from bridge.lifecycle.attempts import PLANNED
 
@@ -110,16 +110,14 @@ class Lifetime:
 def crashes_suffered(entries: Sequence[Entry], crashed: Sequence[Lifetime]) -> int:
     """Returns in how many of the crashed processes a task has lost a run.
 
-    Args:
-        entries: the task's journal.
-        crashed: the agent processes that failed by themselves.
+    ``crashed`` are the agent processes that failed by themselves.
     """
     bound_at, lost_at = 0, set[int]()
     for entry in entries:
         if entry.kind is Kind.BOUND:
             bound_at = entry.at
         elif entry.kind is Kind.ORPHANED and entry.body is not None:
-            body = parse_entry(entry)
+            body = parse_entry(entry, OrphanedBody)
             if not body.get("unsent") and body.get("reason") not in PLANNED:
                 lost_at.add(bound_at)
     return sum(any(each.after < at <= each.until for at in lost_at) for each in crashed)

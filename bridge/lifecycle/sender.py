@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from bridge.advice import described
 from bridge.calls.stored.ledger import CallPhase
+from bridge.entries import DispatchedBody, ReviewBody
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import Json
 from bridge.lifecycle import answered
@@ -77,7 +78,7 @@ class Sender:
     _has_ended_turn: bool = False
 
     @classmethod
-    def of(cls, dispatched: Mapping[str, Any]) -> Sender:
+    def of(cls, dispatched: DispatchedBody) -> Sender:
         """Returns the sender as of the dispatch."""
         found = dispatched.get("sender", {})
         doubt = REPEATS.format(task=found["repeats"]) if "repeats" in found else ""
@@ -95,7 +96,7 @@ class Sender:
         if (has_response and not self.lost_ms) or kind in _SHOW_ID_IS_KNOWN or kind is Kind.EXPIRED:
             self.session = ""
 
-    def on_resolved(self, review: Mapping[str, Any]) -> None:
+    def on_resolved(self, review: ReviewBody) -> None:
         """Applies the end of a review."""
         if review.get("reason") == UNCONFIRMED:
             self.doubt, self.is_confirmed = "", True

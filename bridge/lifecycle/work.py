@@ -1,27 +1,10 @@
 """Handoffs that a worker runs: a program that claims, checkpoints and completes them without an A2A agent.
 
-They use the same journal and transitions as A2A handoffs. This module defines their entry bodies and folds the
-budget usage, the latest checkpoint and the effect receipts. Every owner derives these from the journal alone, so
-the budget and the resume point carry over a takeover.
+They use the same journal and transitions as A2A handoffs. Their ``group`` is ``GROUP``, so no sidecar runs them.
+This module folds the budget usage, the latest checkpoint and the effect receipts. Every owner derives these from
+the journal alone, so the budget and the resume point carry over a takeover.
 
-| kind | body |
-|---|---|
-| dispatched | ``group`` is ``GROUP``, so no sidecar runs it; ``receipts``: inherited from a retried dead letter |
-| dispatched, by ingest | also ``origin``: the fields of dhp-protocol's envelope whose hash is the handoff's id |
-| claimed | ``owner``: the worker's id, ``attempt``, ``reason`` |
-| claimed, step | ``peer``: the host that the journal is shipped to from here on, or "" for none |
-| bound | a run begins (``fresh``); with ``refused``: the last result broke the contract, and another is due |
-| step | ``state``: a checkpoint, ``receipts``: effect marks; either may appear alone |
-| spend | ``usd``, ``steps``, ``ms``: used since the last such entry |
-| orphaned, suspended | ``reason``, ``by``, ``ms`` |
-| review | ``reason``, ``detail``, ``attempt``, ``effects`` to settle; for an approval ``asked``, ``expires_ms`` |
-| resolved | ``effects``: the same, each with its ``phase``, ``done`` or ``not_done`` |
-| completed | ``result``, ``ms`` |
-| resolved, after the end | ``by``, and ``retried``; or ``erased`` and ``group`` |
-| failed, expired | ``reason``: ``worker``, or the exhausted limit (a dead letter); ``detail``, ``ms`` |
-
-The worker service adds three optional fields: ``lease`` (see ``Lease``) to ``bound``; ``uid``, a user that is no
-operator, to ``dispatched``; and ``request``, the id of the request that wrote it, to any entry.
+The worker service may add ``request``, the id of the request that wrote it, to any entry.
 """
 
 from __future__ import annotations
@@ -30,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from bridge.entries import parse_entry
+from bridge.entries import TerminalBody, parse_entry
 from bridge.errors import BrokenChain
 from bridge.journal import TERMINAL, Entry, Fence, Kind
 from bridge.jsontext import parse_stored
@@ -106,12 +89,8 @@ def intent_of_work(
 ) -> Intent:
     """Returns the intent of a handoff for a worker.
 
-    Args:
-        kind: the kind of work, a name that dispatchers and workers agree on.
-        inputs: the inputs of the work.
-        contract: see ``Contract``.
-        parent: id of the parent handoff.
-        key: distinguishes this handoff from others with an otherwise identical intent.
+    ``kind`` is a name that dispatchers and workers agree on. ``key`` distinguishes this handoff from others with
+    an otherwise identical intent.
     """
     intent = Intent(version=INTENT_VERSION, kind=kind, inputs=inputs, contract=contract, parent=parent)
     if key is not None:
@@ -119,15 +98,10 @@ def intent_of_work(
     return intent
 
 
-def key_of_work(handoff: str) -> MessageKey:
-    """Returns the message key of a worker's handoff; dispatching the same intent again finds the same task."""
-    return MessageKey("", PRINCIPAL, None, handoff)
-
-
 @lru_cache(_TASK_CACHE_MAX)
 def task_of_work(handoff: str) -> str:
-    """Returns the task id under which a handoff's journal is stored."""
-    return task_id(key_of_work(handoff), 0)
+    """Returns the task id under which a handoff's journal is stored. The same intent finds the same task."""
+    return task_id(MessageKey("", PRINCIPAL, None, handoff), 0)
 
 
 def dispatched_work(
@@ -183,7 +157,7 @@ class Work:
         self.peer = ""
         self._checkpoint: bytes | None = None
         self._results: dict[str, Any] = {}
-        self._ended: bytes | None = None
+        self._ended: Entry | None = None
 
     @classmethod
     def fold(cls, task: str, entries: Iterable[Entry]) -> Work:
@@ -215,9 +189,9 @@ class Work:
         return None if self._checkpoint is None else parse_stored(self._checkpoint)["state"]
 
     @property
-    def end(self) -> dict[str, Any]:
+    def end(self) -> TerminalBody:
         """The body of the terminal entry; empty until the handoff ends."""
-        return {} if self._ended is None else parse_stored(self._ended)
+        return {} if self._ended is None else parse_entry(self._ended, TerminalBody)
 
     @property
     def exhausted_cap(self) -> str:
@@ -277,7 +251,7 @@ class Work:
             self.resolved_ms = entry.at
             self.marks += [{**mark, "by": body.get("by", "?")} for mark in body.get("effects") or ()]
         if kind in TERMINAL:
-            self._ended = entry.body
+            self._ended = entry
         if self.lease is not None or "lease" in body or "request" in body:
             self._record_request(entry, body)
 
@@ -288,7 +262,7 @@ class Work:
         if len(self.requests) > REQUESTS_MAX:
             del self.requests[next(iter(self.requests))]
 
-    def _initial_budget(self, task: str, body: dict[str, Any], *, trusted: bool) -> Budget:
+    def _initial_budget(self, task: str, body: Any, *, trusted: bool) -> Budget:
         if not trusted:
             verify_envelope(body)
         if body["task"] != task or body.get("group") != GROUP:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from bridge.entries import Bound, parse_entry
+from bridge.entries import Bound, BoundBody, parse_entry
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.lifecycle.states import State
 from bridge.run.inputs import Answer, ReadError, ResultUnread, TaskMissing, TurnEnding
@@ -163,7 +163,7 @@ def successor_reattached(entries: Iterable[Entry], endpoint: str, agent_task: st
         if entry.kind in TERMINAL:
             return False
         if entry.kind is Kind.BOUND and entry.body is not None:
-            bound = Bound.of(parse_entry(entry))
+            bound = Bound.of(parse_entry(entry, BoundBody))
             reattached = (bound.endpoint, bound.task) == (endpoint, agent_task)
         elif entry.kind is Kind.REVIEW and reattached is None:
             reattached = False  # a review may last for days, and a new run follows it

@@ -11,6 +11,7 @@ from dataclasses import replace
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, CANCELED, FAILED, INPUT_REQUIRED
 from bridge.a2a.protocol.faults import ERRORS, error_object
 from bridge.advice import described
+from bridge.entries import ReviewBody
 from bridge.jsontext import Json
 from bridge.lifecycle import recovery
 from bridge.lifecycle.states import FINAL, State
@@ -65,7 +66,7 @@ CANCELED_TEXT = "Canceled by the client."
 _TASK_NOT_FOUND = ERRORS["TaskNotFound"].jsonrpc
 
 
-def doubts_only_output(review: Json | None) -> bool:
+def doubts_only_output(review: ReviewBody | None) -> bool:
     """Returns whether an operator may end this review by accepting the task's output as its result."""
     return (review or {}).get("reason") in (UNREAD_RESULT["reason"], UNPROVEN_END["reason"])
 

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from bridge.consensus.lease import Evidence
 from bridge.consensus.quorum import VoterView
+from bridge.entries import DispatchedBody, PushBody
 from sidecar.base.errors import OrderRefused
 from sidecar.base.responses import HeaderPairs
 
@@ -23,7 +24,7 @@ class Caller:
     principal: str = "anonymous"
 
     @classmethod
-    def of(cls, dispatched: Json) -> Caller:
+    def of(cls, dispatched: DispatchedBody) -> Caller:
         """Returns the creator of a task, from the body of its ``dispatched`` entry."""
         return cls(dispatched["key"]["tenant"], dispatched["key"]["principal"])
 
@@ -243,7 +244,7 @@ class SendCall:
     headers: Mapping[str, str] = field(default_factory=dict)
     size: int = 0
     protocol: str = "1.0"
-    receiver: Json | None = None
+    receiver: PushBody | None = None
     unary: bool = False
     journal: str | None = None
 

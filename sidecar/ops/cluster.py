@@ -146,10 +146,7 @@ def _done(screen: CommandOutput, report: Json) -> None:
 def show(screen: CommandOutput, report: Json, *, everything: bool = False) -> int:
     """Prints a cluster report.
 
-    Args:
-        screen: the output streams.
-        report: the result of ``fetch``.
-        everything: include sessions that have ended or were replaced.
+    With ``everything``, it includes the sessions that have ended or were replaced.
 
     Returns:
         ``OK`` if the cluster is formed and all members are reachable, else ``PROBLEMS_FOUND``.

@@ -12,7 +12,7 @@ from typing import Any
 from bridge.a2a.task.journal_fold import refold
 from bridge.advice import HAPPENED, case_of
 from bridge.calls.stored.ledger import CallPhase, step_of
-from bridge.entries import parse_entry
+from bridge.entries import StepBody, TerminalBody, parse_entry
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.work import is_worker_journal
@@ -42,9 +42,7 @@ def replay(reader: JournalReader, screen: CommandOutput, prefix: str) -> int:
 def document(verdict: Verdict, entries: Sequence[Entry]) -> Json:
     """Builds the document that ``evidence`` prints.
 
-    Args:
-        verdict: the result of verifying the journal.
-        entries: the journal. The first invalid entry and all later ones are ignored.
+    The first invalid entry and all later ones are ignored.
     """
     valid = entries[: verdict.entries]
     handoff, _ = fold_valid_prefix(verdict.task, valid)
@@ -73,7 +71,7 @@ def receipts(entries: Sequence[Entry]) -> list[Any]:
     found: list[Any] = []
     for entry in entries:
         if entry.kind is Kind.STEP:
-            found += parse_entry(entry).get("receipts") or ()
+            found += parse_entry(entry, StepBody).get("receipts") or ()
         elif entry.kind is Kind.RESOLVED:
             # The word that a held call must not be sent is no receipt.
             marks = (
@@ -133,5 +131,8 @@ def _position(entry: Entry) -> Json:
 def result_of(entries: Sequence[Entry]) -> Any:
     """Returns a worker's result, or the Task as its client sees it."""
     if is_worker_journal(entries):
-        return next((parse_entry(entry).get("result") for entry in entries if entry.kind is Kind.COMPLETED), None)
+        return next(
+            (parse_entry(entry, TerminalBody).get("result") for entry in entries if entry.kind is Kind.COMPLETED),
+            None,
+        )
     return refold(entries).task()

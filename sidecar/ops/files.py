@@ -20,12 +20,8 @@ from sidecar.ops.inspect import OK, CommandOutput, JournalReader, resolve
 def write_files(reader: JournalReader, screen: CommandOutput, prefix: str, into: Path, step: str = "") -> int:
     """Writes a task's files.
 
-    Args:
-        reader: holds the task's journal.
-        screen: gets one line about the result.
-        prefix: the beginning of the task's id.
-        into: a directory that is missing or empty.
-        step: the number of an entry, with or without ``call-``; "" for the newest files.
+    ``into`` must be missing or empty. ``step`` is the number of an entry, with or without ``call-``, or "" for the
+    newest files.
 
     Raises:
         ConfigError: the step is no entry of the task, or the directory is in use.

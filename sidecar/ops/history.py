@@ -8,17 +8,27 @@ still has a page.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from bridge.a2a.protocol import dialect
 from bridge.a2a.task.journal_fold import OF_CLIENTS, message_of
 from bridge.calls.services.apis import is_model_path
 from bridge.calls.stored.ledger import CallPhase
 from bridge.consensus.lease import Evidence
-from bridge.entries import parse_entry
+from bridge.entries import (
+    BoundBody,
+    ClaimedBody,
+    DispatchedBody,
+    OrphanedBody,
+    ResolvedBody,
+    ReviewBody,
+    StepBody,
+    TerminalBody,
+    parse_entry,
+)
 from bridge.errors import BridgeError
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import write
@@ -203,7 +213,7 @@ class History:
         self.error = text
         self.failures.add(entry.seq)
 
-    def _stop(self, entry: Entry, body: Json, *, lost: bool) -> None:
+    def _stop(self, entry: Entry, body: Mapping[str, object], *, lost: bool) -> None:
         """Records that the run has no owner or no agent any more."""
         text = _cause(entry.kind, body, self.owner, f"{self.owner}'s agent")
         if entry.kind is Kind.ORPHANED and body.get("detail") and body.get("reason") not in _CAUSES_OF_ORPHANS:
@@ -218,12 +228,12 @@ class History:
             self.lost.add(self.attempts)
             self._mark("kill", entry, text)
 
-    def _dispatched(self, entry: Entry, body: Json) -> None:
+    def _dispatched(self, entry: Entry, body: DispatchedBody) -> None:
         self._start_span("wait", entry.at)
         kind = body["intent"]["kind"]
         self.title = (text_of(message_of(body)) if kind.startswith(OF_CLIENTS) else kind)[:200]
 
-    def _claimed(self, entry: Entry, body: Json) -> None:
+    def _claimed(self, entry: Entry, body: ClaimedBody) -> None:
         reason = body.get("reason", "")
         if self.state in (State.CLAIMED, State.RUNNING) and reason in _CAUSES_OF_CLAIMS:
             last_sign = entry._replace(at=self._last_at)  # a dead process cannot record the time of its death
@@ -231,7 +241,7 @@ class History:
         self.owner = body["owner"]
         self._mark("claim", entry, f"claimed by {'an operator' if reason == OPERATOR else self.owner}")
 
-    def _bound(self, entry: Entry, body: Json) -> None:
+    def _bound(self, entry: Entry, body: BoundBody) -> None:
         self.attempts += attempts_delta(entry.kind, body)
         if body.get("endpoint") == "" and not self.attempts:  # a fork is given its copies
             return
@@ -256,7 +266,7 @@ class History:
             self._start_span("", at)
         self.lanes.append(new)
 
-    def _orphaned(self, entry: Entry, body: Json) -> None:
+    def _orphaned(self, entry: Entry, body: OrphanedBody) -> None:
         if unsent := attempts_delta(entry.kind, body):  # no agent got this run
             self.attempts = max(0, self.attempts + unsent)
             self.lanes[-1].spans[-1].kind = "gap" if self.attempts else "wait"
@@ -264,7 +274,7 @@ class History:
         if self.state is not State.SUSPENDED:
             self._stop(entry, body, lost=body.get("reason") not in _HANDED_OVER)
 
-    def _step(self, entry: Entry, body: Json) -> None:
+    def _step(self, entry: Entry, body: StepBody) -> None:
         if "state" in body or entry.body is None:  # a later checkpoint drops the body
             self._mark("checkpoint", entry, "checkpoint")
         for each in body.get("receipts") or ():
@@ -294,7 +304,7 @@ class History:
     def _suspended(self, entry: Entry, _: Json) -> None:
         self._start_span("wait", entry.at)
 
-    def _review(self, entry: Entry, body: Json) -> None:
+    def _review(self, entry: Entry, body: ReviewBody) -> None:
         self._start_span("wait", entry.at)
         self._mark("review", entry, "waits for an operator")
         self._reviews += 1
@@ -302,11 +312,11 @@ class History:
         if body["reason"] != approval.REASON:
             self._fail(entry, str(body.get("detail") or body["reason"]))
 
-    def _resolved(self, entry: Entry, body: Json) -> None:
+    def _resolved(self, entry: Entry, body: ResolvedBody) -> None:
         self.review, self._stopped_seq = None, entry.seq
         self._mark("review", entry, f"resolved by {body['by']}")
 
-    def _ended(self, entry: Entry, body: Json) -> None:
+    def _ended(self, entry: Entry, body: TerminalBody) -> None:
         lane, self.review = self.lanes[-1], None
         lane.outcome = f"{lane.outcome}; then {entry.kind}" if lane.outcome else str(entry.kind)
         self._start_span("", entry.at)
@@ -317,13 +327,13 @@ class History:
             self.error = str(body.get("detail") or message_text or body.get("reason") or entry.kind)
 
 
-_HANDLERS: dict[Kind, Callable[[History, Entry, Json], None]] = {
+_HANDLERS: dict[Kind, Callable[[History, Entry, Any], None]] = {
     **{kind: handler for kind in Kind if (handler := getattr(History, f"_{kind}", None))},
     **dict.fromkeys(TERMINAL, History._ended),  # noqa: SLF001
 }
 
 
-def _cause(kind: Kind, body: Json, owner: str, agent: str) -> str:
+def _cause(kind: Kind, body: Mapping[str, object], owner: str, agent: str) -> str:
     """Returns why a ``claimed`` or ``orphaned`` entry has ended a run; "" for a claim that has not."""
     reason = str(body.get("reason"))
     if kind is Kind.CLAIMED or reason in _CAUSES_OF_ORPHANS:

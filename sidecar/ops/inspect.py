@@ -17,7 +17,7 @@ from typing import BinaryIO, TextIO
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, TASK_STATES
 from bridge.calls.stored.ledger import step_of
-from bridge.entries import parse_entry
+from bridge.entries import DispatchedBody, parse_entry
 from bridge.errors import BridgeError, BrokenChain
 from bridge.forks.copies import possible_forks
 from bridge.forks.retries import RETRY
@@ -306,7 +306,7 @@ def _find_as_printed(reader: JournalReader, text: str) -> Sequence[str]:
 
 def _handoff_of(first: Entry | None) -> str:
     try:
-        return str(parse_entry(first)["handoff"]) if first is not None and first.body else ""
+        return str(parse_entry(first, DispatchedBody)["handoff"]) if first is not None and first.body else ""
     except (BridgeError, ValueError, LookupError, TypeError):
         return ""
 

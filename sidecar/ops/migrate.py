@@ -19,11 +19,7 @@ from sidecar.store.backends import backend_for, postgres_backend
 def migrate(screen: CommandOutput, config: Config, *, sql: bool, source: str | None) -> int:
     """Runs the command and returns its exit status.
 
-    Args:
-        screen: the output streams.
-        config: names the store to create or upgrade, and the key file.
-        sql: only print the SQL that creates a Postgres store.
-        source: a SQLite store to copy into it.
+    ``sql`` only prints the SQL that creates a Postgres store. ``source`` is a SQLite store to copy into that one.
     """
     url = config.store.url
     if sql:

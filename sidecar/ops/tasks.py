@@ -57,11 +57,7 @@ _UNREADABLE, _BAD_EVIDENCE = "unreadable", "bad_evidence"
 def run_task_command(screen: CommandOutput, config: Config, args: argparse.Namespace, direct: Direct) -> int:
     """Runs one of the commands defined in ``arguments`` and returns its exit status.
 
-    Args:
-        screen: the output streams.
-        config: selects the store and the sidecar to contact.
-        args: the parsed command line.
-        direct: executes an order about a worker's handoff.
+    ``direct`` executes an order about a worker's handoff.
     """
     action = getattr(args, "action", args.command)
     with open_journals(config.store.url) as reader:

@@ -6,7 +6,7 @@ Text from agents and clients is escaped, so that it cannot inject terminal contr
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import groupby
@@ -21,7 +21,16 @@ from bridge.calls.log import CallLog, Source
 from bridge.calls.stored.bodies import Intent, Miss
 from bridge.calls.stored.commands import ending, result_in
 from bridge.calls.stored.ledger import REVIEW_ENTRY, step_of
-from bridge.entries import parse_entry
+from bridge.entries import (
+    BoundBody,
+    ClaimedBody,
+    DispatchedBody,
+    PushBody,
+    ResolvedBody,
+    StepBody,
+    TerminalBody,
+    parse_entry,
+)
 from bridge.errors import BridgeError
 from bridge.journal import TERMINAL, Entry, Kind, is_bulk
 from bridge.lifecycle import answered
@@ -79,10 +88,7 @@ def day(at_ms: int) -> str:
 def timeline(entries: Sequence[Entry], *, colour: bool = False, everything: bool = False) -> Iterator[str]:
     """Yields the timeline of a journal, line by line.
 
-    Args:
-        entries: the journal, in order.
-        colour: use terminal colours.
-        everything: give every entry a line. Otherwise four or more consecutive events share one.
+    Four or more consecutive events share one line, unless ``everything`` is set.
     """
     runs, warnings = History(entries).runs_at, warnings_of(entries)
     for group in groups(entries, everything=everything):
@@ -128,7 +134,7 @@ def warnings_of(entries: Iterable[Entry]) -> dict[int, str]:
 
 def _notices_in(entry: Entry, change: str) -> Iterator[tuple[Json, str]]:
     if entry.kind is Kind.BOUND and entry.body:
-        body = parse_entry(entry)
+        body = parse_entry(entry, BoundBody)
         if notice := body.get("files"):
             yield (
                 notice,
@@ -158,19 +164,16 @@ def _notices_in(entry: Entry, change: str) -> Iterator[tuple[Json, str]]:
 def describe(entry: Entry, runs: int = 0) -> str:
     """Returns a short description of one entry.
 
-    Args:
-        entry: a journal entry.
-        runs: the number of runs requested up to and including this entry; 0 if unknown.
+    ``runs`` is the number of runs requested up to and including it, or 0 if that is unknown.
     """
     if entry.body is None:
         return "(its content was dropped)"
     try:
-        body = parse_entry(entry)
         if entry.kind is Kind.CLAIMED:
-            return _describe_claimed(body, runs)
+            return _describe_claimed(parse_entry(entry, ClaimedBody), runs)
         if entry.kind is Kind.BOUND:
-            return _bound(body, runs)
-        return _DESCRIBE.get(entry.kind, _describe_fields)(body)
+            return _bound(parse_entry(entry, BoundBody), runs)
+        return _DESCRIBE.get(entry.kind, _describe_fields)(parse_entry(entry))
     except (BridgeError, AttributeError, TypeError, KeyError, ValueError):
         return "(its content cannot be read)"
 
@@ -208,7 +211,7 @@ def _artifacts(group: Iterable[Entry]) -> str:
     return ", ".join(listed[:4]) + (f" and {len(listed) - 4} more" if len(listed) > 4 else "")
 
 
-def _describe_dispatched(body: Json) -> str:
+def _describe_dispatched(body: DispatchedBody) -> str:
     key = body["key"]
     if not (kind := body["intent"]["kind"]).startswith(OF_CLIENTS):
         return f"handoff {body['handoff'][:12]}…  {visible(kind)}"
@@ -216,19 +219,19 @@ def _describe_dispatched(body: Json) -> str:
     return f"handoff {body['handoff'][:12]}…  message {visible(key['messageId'], 40)}  {text}".rstrip()
 
 
-def _describe_claimed(body: Json, runs: int) -> str:
+def _describe_claimed(body: ClaimedBody, runs: int) -> str:
     run_count = f", {counted(runs, 'run')} so far" if runs else ""
     return f"by {visible(body['owner'])}: {visible(str(body.get('reason', '?')))}{run_count}"
 
 
-def _bound(body: Json, runs: int) -> str:
+def _bound(body: BoundBody, runs: int) -> str:
     if body.get("endpoint") == "" and not body.get("fresh"):
         return "to no agent yet"
     text = f"run {runs or ''}".rstrip() + (" begins" if body.get("fresh") else "")
     return f"{text} at {visible(str(body.get('endpoint')))} {visible(str(body.get('task') or ''), 40)}".rstrip()
 
 
-def _event(body: Json) -> str:
+def _event(body: Mapping[str, Any]) -> str:
     event = body["event"]
     kind = dialect.kind_of(event)
     inner = dialect.body_of(event)
@@ -254,7 +257,7 @@ def _parts(parts: Any) -> str:
     return f"({len(parts)} parts without text)" if parts else ""
 
 
-def _terminal(body: Json) -> str:
+def _terminal(body: TerminalBody) -> str:
     phrases = [visible(str(body["reason"]))] if body.get("reason") else []
     if isinstance(body.get("event"), dict):
         phrases.append(_event(body))
@@ -263,7 +266,7 @@ def _terminal(body: Json) -> str:
     return "  ".join(phrases)
 
 
-def _step(body: Json) -> str:
+def _step(body: StepBody) -> str:
     phrases = [f"checkpoint {visible(str(body['state']))}"] if "state" in body else []
     marks = (f"effect {mark['step']:.40}: {mark['phase']}" for mark in body.get("receipts") or ())
     return ", ".join([*phrases, *map(visible, marks)])
@@ -354,7 +357,7 @@ def difference(miss: Miss) -> str:
     return f"differs from {nearest} at {', '.join(miss.paths)}" if miss.paths else f"repeats {nearest}"
 
 
-def _push(body: Json) -> str:
+def _push(body: PushBody) -> str:
     if "children" in body:
         return "its children are canceled if it fails" if body["children"] else "its open children were canceled"
     if "set" in body:
@@ -371,7 +374,7 @@ def _push(body: Json) -> str:
     )
 
 
-def _describe_resolved(body: Json) -> str:
+def _describe_resolved(body: ResolvedBody) -> str:
     if body.get("erased"):
         return f"content erased by {visible(str(body['by']))}"
     if not (marks := decisions(body)) or not all("reason" in each for each in marks):
@@ -392,11 +395,11 @@ def _describe_answered(body: Json) -> str:
             return _describe_fields(body)
 
 
-def _describe_fields(body: Json) -> str:
+def _describe_fields(body: Mapping[str, object]) -> str:
     return "  ".join(f"{visible(str(key))}={visible(str(value), 40)}" for key, value in body.items())
 
 
-_DESCRIBE: dict[Kind, Callable[[Json], str]] = {
+_DESCRIBE: dict[Kind, Callable[[Any], str]] = {
     Kind.DISPATCHED: _describe_dispatched,
     Kind.EVENT: _event,
     Kind.ORPHANED: lambda body: "waits in the queue" if "queue" in body else _describe_fields(body),

@@ -14,7 +14,7 @@ from typing import Any, BinaryIO
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import refold
 from bridge.consensus.placement import MEMBERS
-from bridge.entries import parse_entry
+from bridge.entries import VotersBody, parse_entry
 from bridge.errors import BridgeError
 from bridge.journal import REDACTED_LINE, Entry, Kind, Tip, from_line, genesis
 from bridge.jsontext import parse
@@ -118,11 +118,7 @@ def read_export(lines: Iterable[bytes]) -> Export:
 def verify(task: str, entries: Sequence[Entry], stored: Stored | None = None, *, unreadable: str = "") -> Verdict:
     """Verifies one journal.
 
-    Args:
-        task: the task id that the journal is stored under.
-        entries: the whole journal, in order.
-        stored: the data stored alongside it; None for an export.
-        unreadable: the error message, if the entries could not be read.
+    ``stored`` is None for an export. ``unreadable`` is the error message if the entries could not be read.
     """
     if unreadable:
         return _verdict(Handoff.absent(task), unreadable)
@@ -162,7 +158,7 @@ def _verify_erased(task: str, entries: Sequence[Entry], stored: Stored | None) -
 def _forced_change_warning(entries: Sequence[Entry]) -> str:
     """Returns a warning if a forced voter change may have lost committed entries, otherwise ""."""
     for entry in entries:
-        if entry.kind is Kind.VOTERS and (body := parse_entry(entry)).get("forced"):
+        if entry.kind is Kind.VOTERS and (body := parse_entry(entry, VotersBody)).get("forced"):
             author = visible(str(body["forced"]))
             return (
                 f"entry {entry.seq} was forced by {author}: a majority was lost, so entries just before it may be "
@@ -219,10 +215,9 @@ def _cut_off(handoff: Handoff, stored: Stored | None) -> list[str]:
 def _differences(handoff: Handoff, fold: TaskFold, view: TaskView | None) -> list[str]:
     if view is None:
         return ["the task's view row is missing"]
-    key = handoff.dispatched["key"]
     context = fold.task().get("contextId") if fold.exists else None
     context = context or handoff.dispatched.get("context") or ""
-    expected = row_of(handoff, fold, Caller(key["tenant"], key["principal"]), context, 0)
+    expected = row_of(handoff, fold, Caller.of(handoff.dispatched), context, 0)
     problems = [
         f"the row says {name} {getattr(view, name)!r}, the journal {getattr(expected, name)!r}"
         for name in ("tenant", "principal", "context_id", "state", "task_state", "listed")

@@ -115,9 +115,7 @@ class ClientWrites:
     async def run(self, key: str, work: Coroutine[Any, Any, T]) -> T:
         """Runs an operation and returns its result, unless an outage is declared first.
 
-        Args:
-            key: identifies the operation. A call with the same value joins the pending one.
-            work: the operation.
+        A call with the same ``key`` joins the pending one.
 
         Raises:
             StoreUnavailable: the journal cannot be written. The operation continues, with unknown outcome.

@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import hmac
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from typing import Any
 
 from bridge.a2a.auth import requirements as rules
 from bridge.a2a.auth.requirements import Declaration, Requirement
+from bridge.entries import DispatchedBody
 from sidecar.base.config import Config
 from sidecar.base.config.callers import AuthOptions
 from sidecar.base.errors import ConfigError, RequirementUnmet, StoreError
@@ -239,17 +241,13 @@ class GroupRequirement:
             return ""
         return min(self._in_force(self._group()).modes, default="other than agent or none")
 
-    async def accepts(self, task: str, kind: str, body: Json, dispatched: Json) -> bool:
+    async def accepts(self, task: str, kind: str, body: Mapping[str, Any], dispatched: DispatchedBody) -> bool:
         """Returns whether an owner may act on a dispatch or an inbox item.
 
         Earlier releases add no proof. They keep a caller to the tasks of its own principal, so without one the
         task's creator must be authenticated. A gateway's dispatch always needs one: gateways are upgraded first.
 
-        Args:
-            task: the public task id.
-            kind: ``dispatched``, or the inbox item's kind.
-            body: its body.
-            dispatched: the body of the task's first entry.
+        ``kind`` is ``dispatched``, or the inbox item's kind.
 
         Raises:
             StoreError: the requirement cannot be read.
@@ -263,7 +261,7 @@ class GroupRequirement:
         await self.refresh(requery_peers=True)
         return test()
 
-    def _is_proven(self, task: str, kind: str, body: Json, dispatched: Json) -> bool:
+    def _is_proven(self, task: str, kind: str, body: Mapping[str, Any], dispatched: DispatchedBody) -> bool:
         required = self._in_force(dispatched.get("group") or self._group())
         if rules.BY_SIDECAR not in required.checks:
             return True

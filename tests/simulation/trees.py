@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, Any
 from bridge.calls.identity.keys import CallRules, describe
 from bridge.calls.services.children import OpenChildren, Parent, Progress, child_alias, parse_child_alias
 from bridge.calls.stored.ledger import CallPhase
+from bridge.entries import PushBody
 from bridge.journal import TERMINAL, Draft, Kind
 from bridge.jsontext import parse_stored, write
-from bridge.lifecycle.push import DeliveryStatus, Outbox, children_body
+from bridge.lifecycle.push import DeliveryStatus, Outbox
 from bridge.lifecycle.states import TRANSITIONS
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
@@ -244,7 +245,7 @@ class Proxy:
                 case do.Prepare(request):
                     self._kernel.fired["child reattached"] += request.earlier is not None
                     if not (outbox := hand.handoff.push or Outbox()).has_children:
-                        hand.write([outbox.draft(len(hand.log) + 1, children_body(open_=True))])
+                        hand.write([outbox.draft(len(hand.log) + 1, PushBody(children=True))])
                     self._feed(run, on.Prepared(request, is_attached=True))
                 case do.Send(request, intent):
                     parent, sent_id = Parent(hand.task, intent["call"]), intent["message_ids"][0]
@@ -292,7 +293,7 @@ class Proxy:
             for child in sorted(self._cancelling):
                 self._cancel(child, self._kernel.now + ARRIVAL_MS * MS)
         if not self._cancelling:
-            hand.write([outbox.draft(len(hand.log) + 1, children_body(open_=False) if outbox.is_pending else {})])
+            hand.write([outbox.draft(len(hand.log) + 1, PushBody(children=False) if outbox.is_pending else {})])
 
     def _cancel(self, child: str, until_us: int) -> None:
         assert self._cancelling is not None

@@ -107,15 +107,11 @@ class TaskAccess:
 
 
 def advance(
-    access: TaskAccess, kind: Kind, body: Json, credentials_in: Callable[[Json], Credentials | None]
+    access: TaskAccess, kind: Kind, body: Any, credentials_in: Callable[[Json], Credentials | None]
 ) -> TaskAccess:
     """Applies an entry of a kind in ``FOLDED``.
 
-    Args:
-        access: the fold so far.
-        kind: the entry's kind.
-        body: the entry's body.
-        credentials_in: decrypts the credentials in a body; returns None if they are unknown.
+    ``credentials_in`` decrypts the credentials in a body, and returns None if they are unknown.
     """
     if kind is Kind.DISPATCHED:
         key, owner = body["key"], credentials_in(body)
@@ -239,10 +235,7 @@ def is_creator(access: TaskAccess, presented: Credentials, verified: Credentials
 
     The agent is not asked, because it now sees the sidecar's credentials.
 
-    Args:
-        access: the task.
-        presented: the caller's credentials.
-        verified: the credentials among them whose JWT the sidecar has verified.
+    ``verified`` are those ``presented`` credentials whose JWT the sidecar has verified.
     """
     if access.owner is None:
         return not access.lost

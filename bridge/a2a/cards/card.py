@@ -128,9 +128,6 @@ def bypass(dropped: tuple[Interface, ...]) -> re.Pattern[str]:
 
     Calls to these paths are passed through and marked, because their tasks do not survive the agent.
 
-    Args:
-        dropped: see ``RewrittenCard``.
-
     Returns:
         A pattern for whole paths; it matches nothing if no interface was dropped.
     """

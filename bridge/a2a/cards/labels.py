@@ -69,10 +69,8 @@ def needs_probe(card: Json, normalised: Json) -> bool:
 def add_interface(card: Json, working: Interface, *, preferred: bool) -> Json:
     """Adds to a normalised card an interface that the agent supports but does not declare.
 
-    Args:
-        card: not changed.
-        working: the interface.
-        preferred: also make it the binding of the card's ``url``, which 0.3 clients use without looking further.
+    The card is not changed. With ``preferred``, the interface also becomes the binding of the card's ``url``,
+    which 0.3 clients use without looking further.
     """
     declared = interfaces(card)
     if working in declared:

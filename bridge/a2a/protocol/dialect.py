@@ -119,13 +119,7 @@ _VERSION = re.compile(r"(\d{1,4})\.(\d{1,4})(?:\.\d+)?\Z", re.ASCII)
 def effective_version(header: str | None, query: str | None, supported: Collection[str] = (V10, V03)) -> str:
     """Returns a request's protocol version (§3.6): the header, else the query parameter, else 0.3.
 
-    Args:
-        header: value of ``A2A-Version``, if it was sent.
-        query: value of the query parameter of that name, if there is one.
-        supported: versions as ``major.minor``.
-
-    Returns:
-        The matching member of ``supported``; a patch number is ignored.
+    Both are named ``A2A-Version``. The result is a ``major.minor`` in ``supported``; a patch number is ignored.
 
     Raises:
         A2AFault: VersionNotSupported.

@@ -131,10 +131,7 @@ def _error_info(reason: str, metadata: dict[str, Any]) -> dict[str, Any]:
 def error_object(name: str, message: str | None = None, metadata: dict[str, Any] | None = None) -> dict[str, Any]:
     """Builds a JSON-RPC ``error`` member in the shape that the SDK's server emits (§9.5).
 
-    Args:
-        name: key into ``ERRORS``.
-        message: human-readable text; defaults to the table's.
-        metadata: becomes ``ErrorInfo.metadata``; ``errors: [{field, message}]`` also becomes a BadRequest.
+    The arguments are those of ``error_details``. ``message`` defaults to the table's.
     """
     row = ERRORS[name]
     error: dict[str, Any] = {"code": row.jsonrpc, "message": message or row.message}

@@ -3,6 +3,8 @@
 The sidecar responds without asking the agent, so it must reject requests that the agent would reject. It checks
 the fields that its rules read and those that §5.7 requires. All other fields, including unknown ones, reach the
 agent unchanged. Missing fields are reported together, with their paths, as in the SDK's server.
+
+Every function that reads a field raises the ``A2AFault`` InvalidParams if the field is invalid.
 """
 
 from __future__ import annotations
@@ -42,11 +44,7 @@ def with_path(params: Json, variables: Mapping[str, str]) -> Json:
 
 
 def required(params: Json, field: str) -> str:
-    """Returns a required, non-empty string field.
-
-    Raises:
-        A2AFault: InvalidParams.
-    """
+    """Returns a required, non-empty string field."""
     value = optional(params, field)
     if value is None:
         raise invalid(field, _REQUIRED)
@@ -54,11 +52,7 @@ def required(params: Json, field: str) -> str:
 
 
 def optional(params: Json, field: str) -> str | None:
-    """Returns a string field; None if it is absent or empty, which A2A treats alike.
-
-    Raises:
-        A2AFault: InvalidParams.
-    """
+    """Returns a string field; None if it is absent or empty, which A2A treats alike."""
     value = params.get(field)
     if value is not None and not isinstance(value, str):
         raise invalid(field, f"must be a string, not {_name(value)}")
@@ -66,11 +60,7 @@ def optional(params: Json, field: str) -> str | None:
 
 
 def integer(params: Json, field: str, low: int = 0, high: int = _INT32_MAX) -> int | None:
-    """Returns an integer field; None if it is absent. ProtoJSON also allows ``5.0`` and ``"5"``.
-
-    Raises:
-        A2AFault: InvalidParams.
-    """
+    """Returns an integer field; None if it is absent. ProtoJSON also allows ``5.0`` and ``"5"``."""
     value = params.get(field)
     if value is None:
         return None
@@ -85,11 +75,7 @@ def integer(params: Json, field: str, low: int = 0, high: int = _INT32_MAX) -> i
 
 
 def flag(params: Json, field: str) -> bool:
-    """Returns a boolean field; False if it is absent.
-
-    Raises:
-        A2AFault: InvalidParams.
-    """
+    """Returns a boolean field; False if it is absent."""
     value = params.get(field)
     if value is not None and not isinstance(value, bool):
         raise invalid(field, f"must be true or false, not {_name(value)}")
@@ -97,11 +83,7 @@ def flag(params: Json, field: str) -> bool:
 
 
 def section(params: Json, field: str) -> Json:
-    """Returns an object field; empty if it is absent.
-
-    Raises:
-        A2AFault: InvalidParams.
-    """
+    """Returns an object field; empty if it is absent."""
     value = params.get(field)
     if value is None:
         return {}
@@ -123,11 +105,7 @@ def history_length(params: Json) -> int | None:
 
 
 def task_state(params: Json, field: str = "status") -> str | None:
-    """Returns a task state given by name or number; None if it is absent or unspecified.
-
-    Raises:
-        A2AFault: InvalidParams.
-    """
+    """Returns a task state given by name or number; None if it is absent or unspecified."""
     value = params.get(field)
     if isinstance(value, int) and not isinstance(value, bool) and 0 <= value < len(TASK_STATES):
         value = TASK_STATES[value]
@@ -139,11 +117,7 @@ def task_state(params: Json, field: str = "status") -> str | None:
 
 
 def timestamp_ms(params: Json, field: str) -> int | None:
-    """Returns a timestamp field as Unix milliseconds; None if it is absent.
-
-    Raises:
-        A2AFault: InvalidParams.
-    """
+    """Returns a timestamp field as Unix milliseconds; None if it is absent."""
     text = optional(params, field)
     if params.get(field) is None:  # an empty timestamp is invalid, not absent
         return None

@@ -126,13 +126,7 @@ def headers(config: Json) -> dict[str, str]:
 
 
 def answer(config: Json, id_: str, task: str) -> Json:
-    """Returns a configuration for a response, without its secrets.
-
-    Args:
-        config: the stored configuration.
-        id_: its id.
-        task: the public task id.
-    """
+    """Returns a configuration for a response, without its secrets."""
     shown = without_members(config, *_INTERNAL_FIELDS) | {"id": id_, "taskId": public_id(task)}
     if "authentication" in shown:
         shown["authentication"] = {"scheme": shown["authentication"]["scheme"]}

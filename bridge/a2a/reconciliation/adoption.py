@@ -42,10 +42,7 @@ class AdoptedTask(NamedTuple):
 def adopt_task(task_id: str, task: Json, endpoint: str) -> AdoptedTask:
     """Converts an agent's Task object into journal entries.
 
-    Args:
-        task_id: the id that was requested from the agent.
-        task: the agent's response; changed in place.
-        endpoint: the agent's address, for the ``bound`` entries.
+    ``task`` is the agent's response to a request for ``task_id``, and is changed in place.
 
     Raises:
         A2AFault: the response is not a valid Task.
@@ -80,7 +77,7 @@ def adopt_task(task_id: str, task: Json, endpoint: str) -> AdoptedTask:
 
 def adopted_from(handoff: Handoff) -> str:
     """Returns the agent's endpoint if the task was adopted and is still on its original run, else ""."""
-    bound, kind = handoff.binding, handoff.dispatched.get("intent", {}).get("kind")
+    bound, kind = handoff.binding, handoff.dispatched.get("intent", Json()).get("kind")
     return bound.endpoint if kind == ADOPTED_KIND and bound.task == handoff.task_id else ""
 
 

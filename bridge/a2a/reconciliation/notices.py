@@ -9,8 +9,10 @@ message into the history, and a parent agent puts it into its prompt.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
+from typing import Any
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, INPUT_REQUIRED, WORKING, kind_of, state_of
 from bridge.a2a.protocol.extension import (
@@ -85,7 +87,7 @@ class Notices:
 
     __slots__ = ("_all", "_unsent", "displaced", "of_run")
 
-    def __init__(self, metadata: Json, bound: Json) -> None:
+    def __init__(self, metadata: Json, bound: Mapping[str, Any]) -> None:
         self._all = {key: metadata[key] for key in (*BOUND_NOTICES.values(), ASKED_AGAIN) if key in metadata}
         self.of_run = {name: bound[name] for name in BOUND_NOTICES if name in bound}
         self._unsent = False

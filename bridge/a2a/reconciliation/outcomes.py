@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, assert_never
 
 from bridge.a2a.protocol.dialect import final_of, without_final
+from bridge.entries import RewoundBody, StepBody, SuspendedBody
 from bridge.journal import Draft, Kind
 from bridge.jsontext import Json, write
 
@@ -90,9 +91,9 @@ class Suspend:
     unused: tuple[int, ...] = ()
 
     @property
-    def body(self) -> Json:
+    def body(self) -> SuspendedBody:
         """The body of its entry."""
-        body: Json = {"state": self.state}
+        body = SuspendedBody(state=self.state)
         if self.repeated is not None:
             body["repeated"] = self.repeated
         if self.unused:
@@ -161,13 +162,13 @@ def _body(event: Json, **others: Any) -> bytes:
 def _draft(outcome: Rewind | Step | Receipts | Suspend | Finish | Reply) -> Draft:
     match outcome:
         case Rewind(artifact=str() as artifact):
-            return Draft(Kind.REWOUND, write({"artifact": artifact}))
+            return Draft(Kind.REWOUND, write(RewoundBody(artifact=artifact)))
         case Rewind(status=status):
-            return Draft(Kind.REWOUND, write({"status": status}))
+            return Draft(Kind.REWOUND, write(RewoundBody(status=status)))
         case Step(state=state, receipts=receipts, position=position):
-            return Draft(Kind.STEP, write({"state": state, "receipts": list(receipts), "position": position}))
+            return Draft(Kind.STEP, write(StepBody(state=state, receipts=list(receipts), position=position)))
         case Receipts(receipts=receipts):
-            return Draft(Kind.STEP, write({"receipts": list(receipts)}))
+            return Draft(Kind.STEP, write(StepBody(receipts=list(receipts))))
         case Suspend(body=body):
             return Draft(Kind.SUSPENDED, write(body))
         case Finish(kind=kind, event=event, reason=reason, stored=stored):

@@ -158,9 +158,6 @@ class RunReconciler:
         This is the answer to the last question, or a replay that was lost with its request or with the previous
         owner.
 
-        Args:
-            task: a Task object of the agent.
-
         Returns:
             The body of the ``input`` entry; None if the agent is not waiting at an answered question.
         """

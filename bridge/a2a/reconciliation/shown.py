@@ -24,7 +24,7 @@ from bridge.a2a.reconciliation.outcomes import Finish, Receipts, Reply, Show, St
 from bridge.a2a.task.artifact import Artifact
 from bridge.a2a.task.listing import is_withdrawn
 from bridge.a2a.task.statuses import is_bare, same_status
-from bridge.entries import parse_entry
+from bridge.entries import BoundBody, StepBody, SuspendedBody, parse_entry
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import Json, write
 from bridge.lifecycle import answered
@@ -165,7 +165,7 @@ class ShownOutput:
                 shown.apply(entry.kind, parse_entry(entry))
         return shown
 
-    def apply(self, kind: Kind, body: Json) -> None:
+    def apply(self, kind: Kind, body: Any) -> None:
         """Applies one journal entry. Kinds that do not affect the shown output are ignored."""
         if kind is Kind.EVENT:
             self.show(body["event"], body.get("agent"), body.get("replaces"), final=body.get("final"))
@@ -178,9 +178,7 @@ class ShownOutput:
         elif kind is Kind.BOUND:
             self._bound(body)
         elif kind is Kind.STEP:
-            self.receipts += body["receipts"]
-            if "state" in body:
-                self.step(body["state"], body["receipts"], body["position"])
+            self._step(body)
         elif kind is Kind.SUSPENDED:
             self._suspended(body)
         elif kind is Kind.RESOLVED:
@@ -282,9 +280,6 @@ class ShownOutput:
     def undelivered_answer(self, task: Json) -> Json | None:
         """Returns the recorded answer to the last question if the agent's Task shows that it still waits for it.
 
-        Args:
-            task: a Task object from the agent that runs the task.
-
         Returns:
             The body of the ``input`` entry. None if there is no question, it is unanswered, or the answer is
             already in the agent's history.
@@ -349,7 +344,12 @@ class ShownOutput:
         self.own.update(repeated)
         self.run_showed_status, self.last_replay = True, None
 
-    def _suspended(self, body: Json) -> None:
+    def _step(self, body: StepBody) -> None:
+        self.receipts += body["receipts"]
+        if "state" in body:
+            self.step(body["state"], body["receipts"], body["position"])
+
+    def _suspended(self, body: SuspendedBody) -> None:
         unused = {*body.get("unused", ())}
         unsent = (self.replayable or set()) - unused - {*(self.base.used if self.base else ())}
         self.forfeited |= {number for number in unsent if self.questions[number].answer}
@@ -366,7 +366,7 @@ class ShownOutput:
             case _:
                 pass
 
-    def _bound(self, body: Json) -> None:
+    def _bound(self, body: BoundBody) -> None:
         if body.get("fresh"):
             self.begin_run()
         elif body.get("from_turn") and not self.from_turn:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from bridge.entries import parse_entry
+from bridge.entries import ClaimedBody, parse_entry
 from bridge.journal import Entry, Kind
 from bridge.lifecycle.handoff import Handoff, attempts_delta
 
@@ -42,7 +42,7 @@ def advance(holder: Holder, entries: Iterable[Entry]) -> Holder:
     """Returns the holder after applying further journal entries."""
     for entry in entries:
         if entry.kind is Kind.CLAIMED and entry.body is not None:
-            holder = holder._replace(fence=entry.fence.n, host=parse_entry(entry)["owner"])
+            holder = holder._replace(fence=entry.fence.n, host=parse_entry(entry, ClaimedBody)["owner"])
         elif entry.kind in (Kind.BOUND, Kind.ORPHANED) and entry.body is not None:
             delta = attempts_delta(entry.kind, parse_entry(entry))
             holder = holder._replace(attempt=max(0, holder.attempt + delta))

@@ -3,8 +3,8 @@
 A task keeps one public id for its whole life. Agents generate a new id for every run, and some change it between
 turns, so each run has an ``IdMap``. Clients and other agents must never see an id that is valid for one run only.
 
-Objects are rewritten in place, so the caller must be their only user. The cost per event is a few dictionary
-look-ups, whatever its size. Ids inside message text, data parts or metadata are never touched.
+Objects are rewritten in place and returned, so the caller must be their only user. The cost per event is a few
+dictionary look-ups, whatever its size. Ids inside message text, data parts or metadata are never touched.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ class IdMap:
     """The mapping between a task's public ids and the ids of the agent's current run.
 
     The agent's ids may be unknown ("") when a run begins; the first event that has them binds them. An agent may
-    answer a follow-up under a new task id. To allow that, call ``rebind`` first or construct with ``follow``.
+    answer a follow-up under a new task id. To allow that, call ``rebind`` first.
 
     Attributes:
         public_task: the task id that clients know.
@@ -31,13 +31,7 @@ class IdMap:
     __slots__ = ("_open", "agent_context", "agent_task", "others", "public_context", "public_task", "renamed")
 
     def __init__(
-        self,
-        public_task: str,
-        public_context: str,
-        agent_task: str = "",
-        agent_context: str = "",
-        *,
-        follow: bool = False,
+        self, public_task: str, public_context: str, agent_task: str = "", agent_context: str = ""
     ) -> None:
         self.public_task = public_task
         self.public_context = public_context
@@ -45,7 +39,7 @@ class IdMap:
         self.agent_context = agent_context
         self.others: dict[str, str] = {}
         self.renamed: dict[str, str] = {}
-        self._open = follow or not agent_task
+        self._open = not agent_task
 
     def rebind(self) -> None:
         """Allows the agent's task id to change once. Called when a new request is sent to the agent."""
@@ -67,12 +61,6 @@ class IdMap:
         """Rewrites an agent's StreamResponse to use the public ids.
 
         Empty ids are filled in. The public ids are accepted too, because some agents adopt the client's ids.
-
-        Args:
-            event: changed in place.
-
-        Returns:
-            ``event``.
 
         Raises:
             IdConflict: the event names another task or another context; nothing was changed.
@@ -101,12 +89,6 @@ class IdMap:
     def task_to_public(self, task: Json) -> Json:
         """Rewrites an agent's Task (a GetTask or CancelTask result, a stream's first frame) to the public ids.
 
-        Args:
-            task: changed in place.
-
-        Returns:
-            ``task``.
-
         Raises:
             IdConflict: it is another task or context; nothing was changed.
         """
@@ -118,41 +100,8 @@ class IdMap:
             self._message_to_public(message)
         return task
 
-    def to_agent(self, params: Json) -> Json:
-        """Rewrites a client's parameters to use the agent's ids, for any operation that names a task.
-
-        If no agent task is bound yet, the task id is removed and the agent generates its own. Unknown ids in
-        ``referenceTaskIds`` are left unchanged.
-
-        Args:
-            params: changed in place.
-
-        Returns:
-            ``params``.
-        """
-        message = params.get("message")
-        if message is not None:
-            self.message_to_agent(message)
-            push = (params.get("configuration") or {}).get("taskPushNotificationConfig")
-            if push and push.get("taskId"):
-                _replace(push, "taskId", self.agent_task)
-        elif "taskId" in params:
-            _replace(params, "taskId", self.agent_task)
-        elif "id" in params:
-            _replace(params, "id", self.agent_task)
-        return params
-
-    def message_to_agent(self, message: Json) -> Json:
-        """Rewrites a client Message to the agent's ids, in place, and returns it."""
-        if message.get("taskId"):
-            _replace(message, "taskId", self.agent_task)
-        if message.get("contextId") and self.agent_context:
-            message["contextId"] = self.agent_context
-        self.references_to_agent(message)
-        return message
-
     def references_to_agent(self, message: Json) -> None:
-        """Rewrites only a client Message's ``referenceTaskIds``, replacing the list with a new one."""
+        """Rewrites a client Message's ``referenceTaskIds``, replacing the list with a new one."""
         references = message.get("referenceTaskIds")
         if references:
             message["referenceTaskIds"] = [self._reference_to_agent(each) for each in references]
@@ -208,10 +157,3 @@ class IdMap:
         self._learn_agent_ids(message.get("taskId"), message.get("contextId"))
         message["contextId"] = self.public_context
         self._message_to_public(message)
-
-
-def _replace(holder: Json, name: str, value: str) -> None:
-    if value:
-        holder[name] = value
-    else:
-        del holder[name]

@@ -6,7 +6,7 @@ events.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from bridge.a2a.protocol.dialect import SUBMITTED, TERMINAL_KIND, TERMINAL_STATES
@@ -23,7 +23,7 @@ OF_CLIENTS = "a2a."
 FOLDED = REVIEWS | {Kind.DISPATCHED, Kind.INPUT, Kind.ANSWERED, Kind.BOUND, Kind.EVENT, *TERMINAL_KIND.values()}
 
 
-def message_of(dispatched: dict[str, Any]) -> Any:
+def message_of(dispatched: Mapping[str, Any]) -> Any:
     """Returns the client's first message; None if it is unknown or no A2A client sent the task."""
     intent = dispatched["intent"]
     # Work that is not A2A may have an unrelated input named "message".
@@ -40,10 +40,8 @@ def submitted_event(task: str, context: str, message: dict[str, Any]) -> dict[st
 def advance(fold: TaskFold, kind: Kind, body: dict[str, Any]) -> TaskFold:
     """Applies one journal entry to a fold.
 
-    Args:
-        fold: changed in place, except that ``dispatched`` starts a new fold.
-        kind: the entry's kind; kinds outside ``FOLDED`` change nothing.
-        body: the entry's body.
+    The fold is changed in place, except that ``dispatched`` starts a new one. Kinds outside ``FOLDED`` change
+    nothing.
 
     Returns:
         The fold to use for the next entry.

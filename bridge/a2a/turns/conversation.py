@@ -15,8 +15,9 @@ from bridge.a2a.task.content import text_of
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import FOLDED, advance
 from bridge.a2a.turns.resume import PROBED
+from bridge.entries import parse_entry
 from bridge.journal import REVIEWS, Entry, Kind
-from bridge.jsontext import Json, parse_stored, write
+from bridge.jsontext import Json, write
 from bridge.lifecycle import answered
 from bridge.lifecycle.chosen_ids import chosen_id
 
@@ -68,7 +69,7 @@ class TaskTurns:
         """Applies the journal's next entry."""
         if entry.body is None or entry.kind in REVIEWS or not (entry.kind in FOLDED or entry.kind is Kind.REPLY):
             return
-        self._apply(entry.kind, parse_stored(entry.body))
+        self._apply(entry.kind, parse_entry(entry))
 
     def repeats(self, turn: Turn, events: Sequence[Json]) -> bool:
         """Applies the events of a turn that has run again. Returns whether its reply is equal, but for UUIDs."""

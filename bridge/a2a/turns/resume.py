@@ -57,12 +57,7 @@ class Progress:
 
 
 def first_message(request: Json, ids: IdMap, attempt: Attempt) -> Json:
-    """Builds the SendMessage parameters that start a task at an agent.
-
-    Args:
-        request: the client's parameters as journalled: message, configuration?, metadata?.
-        ids: the new run's ids; the agent's task id is still unknown.
-        attempt: the run.
+    """Builds the SendMessage parameters that start a task at an agent, from the client's as journalled.
 
     Returns:
         Parameters with the agent's context id, and without a task id, a webhook or client-supplied extension keys.

@@ -17,7 +17,7 @@ import orjson
 from bridge.a2a.task.journal_fold import FOLDED, message_of, refold
 from bridge.calls.log import CallLog
 from bridge.calls.stored.ledger import CallLedger, step_of
-from bridge.entries import parse_entry
+from bridge.entries import DispatchedBody, ResolvedBody, parse_entry
 from bridge.forks.copies import possible_forks
 from bridge.forks.retries import RETRY
 from bridge.journal import Entry, Kind
@@ -131,12 +131,12 @@ class TaskRecord:
     def __init__(self, verdict: Verdict, entries: Sequence[Entry], context: str = "") -> None:
         self.verdict, self.entries, self.context = verdict, entries, context
         self.history, self.erased = History(entries), is_erased(entries)
-        self.dispatched: Json = {}
+        self.dispatched = DispatchedBody()
         self.forks: list[str] = []  # they begin without an entry in this journal, so each page looks them up
         self.refusal = ""  # likewise
         self.late_uses: dict[str, int] = {}  # likewise
         with suppress(*UNREADABLE):
-            self.dispatched = dict(parse_entry(entries[0]))
+            self.dispatched = parse_entry(entries[0], DispatchedBody)
         self.row = Row.from_entries(
             verdict.task, entries[-1].seq if entries else 0, entries, self.history, worker=self.history.is_worker
         )
@@ -234,7 +234,7 @@ class TaskRecord:
         return is_at_rest and not (self.row.worker or self.erased)
 
     @cached_property
-    def decision(self) -> Json:
+    def decision(self) -> ResolvedBody:
         """The operator's decision about the ended task (``bridge.lifecycle.deadletter.settled_by``)."""
         with suppress(*UNREADABLE):
             return (settled_by(self.entries) if self.row.ended else None) or {}

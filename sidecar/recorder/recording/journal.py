@@ -18,10 +18,10 @@ from bridge.calls.stored.ledger import (
 )
 from bridge.calls.stored.requests import StoredRequest, StoredRequests
 from bridge.calls.stored.storage import PRIVATE
-from bridge.entries import parse_entry
+from bridge.entries import PushBody, parse_entry
 from bridge.journal import Kind
 from bridge.jsontext import write
-from bridge.lifecycle.push import Outbox, children_body
+from bridge.lifecycle.push import Outbox
 from bridge.lifecycle.states import TRANSITIONS
 from bridge.steps.history import READ_KINDS, History
 from sidecar.base.errors import SecretUnreadable, SidecarError
@@ -128,7 +128,7 @@ class CallJournal:
         journal = self._writable()
         outbox = journal.handoff.push or Outbox()
         if cancels and not outbox.has_children:
-            journal.write([outbox.draft(journal.handoff.tip.seq + 1, children_body(open_=True))])
+            journal.write([outbox.draft(journal.handoff.tip.seq + 1, PushBody(children=True))])
 
     async def note_child(self, call: int, progress: Progress) -> None:
         """Commits a child's id and state.

@@ -219,12 +219,7 @@ class LocalAgent:
 
 
 def qualified_agent_address(endpoint: str, boot: str) -> str:
-    """Returns the endpoint, with the boot id and network namespace appended if it is a loopback address.
-
-    Args:
-        endpoint: the agent's base URL, or "" if there is no agent.
-        boot: the host's boot id.
-    """
+    """Returns the endpoint, with the boot id and network namespace appended if it is a loopback address."""
     if not is_loopback(urlsplit(endpoint).hostname or ""):
         return endpoint
     return f"{endpoint}#{boot}/{network_id()}"

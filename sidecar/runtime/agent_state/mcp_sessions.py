@@ -7,7 +7,7 @@ from hashlib import sha256
 from typing import NamedTuple, Protocol
 
 from bridge.calls.stored.ledger import CallPhase
-from bridge.entries import parse_entry
+from bridge.entries import BoundBody, parse_entry
 from bridge.journal import Kind
 from bridge.steps.history import OldSession
 from bridge.steps.sessions import Sessions, TaskUses, Use
@@ -86,9 +86,11 @@ class SessionReader:
         uses, bindings, binding = TaskUses(), list[Binding](), Binding()
         async for entry in entries_of(self._store, task):
             if entry.kind is Kind.BOUND and entry.body:
-                body, earlier = parse_entry(entry), binding
-                binding = binding_of(body, entry.at)
-                if not (earlier.process or body.get("fresh")):  # a run's calls may precede its agent's first event
+                bound, earlier = parse_entry(entry, BoundBody), binding
+                binding = binding_of(bound, entry.at)
+                if not (
+                    earlier.process or bound.get("fresh")
+                ):  # a run's calls may precede its agent's first event
                     bindings = [binding if each is earlier else each for each in bindings]
             elif entry.kind is Kind.CALL and entry.body and entry.body.startswith(_STARTS):
                 body = parse_entry(entry)

@@ -63,11 +63,7 @@ class WatchedRun:
 
 
 class Acceptance:
-    """Journals the consequences of accepted messages for one task.
-
-    Args:
-        journal: the task's journal, owned by this session.
-    """
+    """Journals the consequences of accepted messages for one task."""
 
     def __init__(
         self, env: Environment, agent: LocalAgent, credentials: ClientCredentials, journal: OwnedJournal,

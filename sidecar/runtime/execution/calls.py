@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import Any
 from uuid import NAMESPACE_OID, uuid5
 
 from bridge.a2a.auth.access import Answer
@@ -66,11 +67,7 @@ log = logging.getLogger(__name__)
 
 
 class RequestBuilder:
-    """Builds the messages for the agent.
-
-    Args:
-        shown: the output that clients have seen so far.
-    """
+    """Builds the messages for the agent."""
 
     def __init__(self, env: Environment, agent: LocalAgent, journal: OwnedJournal, shown: ShownOutput) -> None:
         self._env, self._agent = env, agent
@@ -181,7 +178,7 @@ class StoredHeaders:
         self._handoff = handoff
         self._unsealed_cache: dict[str, Mapping[str, str]] = {"": {}}
 
-    def headers(self, entry: Json | None = None) -> Mapping[str, str]:
+    def headers(self, entry: Mapping[str, Any] | None = None) -> Mapping[str, str]:
         """Returns the task's stored headers, or those of the entry body ``entry`` if there is one."""
         handoff = self._handoff
         bodies = (entry,) if entry else (handoff.cancel or {}, self._newest_in_force())
@@ -207,17 +204,17 @@ class StoredHeaders:
         dispatched = self._handoff.dispatched
         return None if "trace" in dispatched else self._unsealed(dispatched.get(HEADERS, "")).get("traceparent")
 
-    def _accepted_credentials(self) -> list[Json]:
+    def _accepted_credentials(self) -> list[Mapping[str, Any]]:
         """Returns the entries whose credentials the task has run with, oldest first."""
         return [self._handoff.dispatched, *(each for each in self._handoff.grants if each.get("sent"))]
 
-    def _newest_in_force(self) -> Json:
+    def _newest_in_force(self) -> Mapping[str, Any]:
         """Returns the newest message with the credentials in force. Others must first be accepted by the agent."""
         handoff, in_force = self._handoff, self._accepted_credentials()[-1]
         later = (each for each in reversed(handoff.inputs) if HEADERS in each and not handoff.was_refused(each))
         return next((each for each in later if self._secrets(each) == self._secrets(in_force)), in_force)
 
-    def _secrets(self, body: Json) -> Pairs:
+    def _secrets(self, body: Mapping[str, Any]) -> Pairs:
         return self._credentials.secrets_of(self._unsealed(body.get(HEADERS, "")))
 
     def _unsealed(self, sealed: str) -> Mapping[str, str]:
@@ -233,9 +230,6 @@ class StoredHeaders:
 
 class TaskAgentClient(StoredHeaders):
     """Calls the agent for one handoff, with its client's credentials.
-
-    Args:
-        journal: the handoff's journal, owned by this session.
 
     Attributes:
         recorded_run: the run whose calls the recording proxy attributes to this task, if there is one.
@@ -333,10 +327,7 @@ class TaskAgentClient(StoredHeaders):
     async def start(self, params: Json, request: Request, *, begun: bool = True) -> AgentRun:
         """Sends a message to the agent.
 
-        Args:
-            params: the message's parameters.
-            request: the request that they were built from.
-            begun: an agent has accepted the task's first message.
+        ``begun`` says that an agent has accepted the task's first message.
         """
         # A message that no agent has accepted yet goes out with its own headers only. Otherwise any caller could
         # get in with another caller's credentials.

@@ -41,12 +41,7 @@ CHILD_POLL_S = 1.0
 class RunDriver:
     """Runs the machine of one owned handoff.
 
-    Args:
-        journal: the handoff's journal, owned by this session.
-        facts: the machine's view of the world.
-        agent: carries out the actions that concern the agent.
-        endings: carries out the actions that concern the journal.
-        store: tells whether a child in this group has ended.
+    ``store`` tells whether a child in this group has ended.
 
     Attributes:
         on_rest: called when the machine has come to rest and its entries are committed.

@@ -28,6 +28,7 @@ from sidecar.base.errors import StoreError
 from sidecar.base.ports import EntryReader
 from sidecar.base.records import Caller, Json
 from sidecar.base.util.background import backoff
+from sidecar.base.util.command_line import counted
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.operations import AgentOperations
@@ -202,7 +203,7 @@ class RunFinisher:
         )
         self._env.observer.count("dead_letters")
         explanation = (
-            f"after {notices.format_runs(handoff.attempts)} (takeover.attempts_max)"
+            f"after {counted(handoff.attempts, 'run')} (takeover.attempts_max)"
             if repeatable
             else "because its run was lost and cannot be repeated"
         )
@@ -238,7 +239,7 @@ class RunFinisher:
             return await self._store.entries(self._journal.task_id, after, READ_ENTRIES, READ_BYTES)
         return []
 
-    def _write(self, kind: Kind, body: Json) -> None:
+    def _write(self, kind: Kind, body: Mapping[str, object]) -> None:
         self._journal.write([Draft(kind, write(body))], self._viewer.row)
 
     def _log(self, level: int, template: str, *args: object) -> None:

@@ -41,11 +41,7 @@ RESPONSE_START_TIMEOUT_S = 5.0
 class FollowUps:
     """Forwards the later messages of one handoff.
 
-    Args:
-        client: calls the agent with the client's credentials.
-        journal: the handoff's journal, owned by this session.
-        output: the task's output in memory.
-        shown: the output that clients have seen, which all runs of the task share.
+    All runs of the task share ``shown``.
 
     Attributes:
         feed: gives the run machine an input, while a run is followed.

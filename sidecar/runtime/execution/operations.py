@@ -71,11 +71,6 @@ _QUESTION_LOST = error_object("TaskNotFound", "The process that asked the questi
 class AgentOperations:
     """Calls the agent for one handoff, and journals its responses.
 
-    Args:
-        journal: the handoff's journal, owned by this session.
-        requests: builds the messages for the agent.
-        workspace: the directory that is part of the task, if there is one.
-
     Attributes:
         client: calls the agent with the client's credentials.
         relay: journals the agent's events; each run gets a new one.
@@ -112,7 +107,6 @@ class AgentOperations:
         self._workspace, restorer.on_turn = workspace, self._note_restored_turn
         if workspace is not None:
             restorer.replaying = workspace.replaying
-        if workspace is not None:
             workspace.on_unprotected = lambda reason: self.relay.note_unprotected(reason)  # noqa: PLW0108 - it changes
             workspace.on_ignored = lambda notice: self.relay.note_ignored(notice)  # noqa: PLW0108
             workspace.on_displaced = lambda notice: self.relay.note_displaced(notice)  # noqa: PLW0108
@@ -218,9 +212,7 @@ class AgentOperations:
         restorer = self.restorer
         try:
             earlier = await restorer.avoid_leftovers(self.relay, earlier)
-            if not await restorer.splices.plan(self.relay):
-                return on.InDoubt(do.Restore(request))
-            if await restorer.doubts_question(self.relay):
+            if not await restorer.splices.plan(self.relay) or await restorer.doubts_question(self.relay):
                 return on.InDoubt(do.Restore(request))
             rehearses = restorer.may_rehearse(earlier)
             await self._prepare_files(may_rehearse=rehearses)

@@ -47,12 +47,7 @@ class OutputStore(EntryReader, ReplicaCache, Protocol):
 
 
 class TaskOutput:
-    """Unloads and reloads one task's output. Its methods take the reconciler of the current run.
-
-    Args:
-        journal: the task's journal, owned by this session.
-        viewer: holds the Task as clients see it.
-    """
+    """Unloads and reloads one task's output. Its methods take the reconciler of the current run."""
 
     def __init__(
         self, env: Environment, store: OutputStore, hub: StreamHub, reruns: RerunQueue, journal: OwnedJournal,

@@ -62,11 +62,7 @@ def unseal_response(sealer: Sealer, sealed: Json) -> AgentResponse:
 
 
 class TaskResponses:
-    """Journals the response headers and the cookies of one task.
-
-    Args:
-        journal: the task's journal, owned by this session.
-    """
+    """Journals the response headers and the cookies of one task."""
 
     def __init__(self, env: Environment, credentials: ClientCredentials, journal: OwnedJournal) -> None:
         self._env, self._credentials = env, credentials

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from bridge.entries import Bound, parse_entry
+from bridge.entries import Bound, BoundBody, parse_entry
 from bridge.journal import Kind
 from bridge.lifecycle.handoff import Handoff
 from sidecar.base.ports import EntryReader
@@ -55,9 +55,7 @@ class BindingCache:
     async def of(self, task: str, *, ended: bool) -> Binding:
         """Returns the latest binding of a task.
 
-        Args:
-            task: the public task id.
-            ended: the task's end is committed, so the result may be cached.
+        ``ended`` says that the task's end is committed, so that the result may be cached.
 
         Raises:
             StoreError: the journal cannot be read.
@@ -68,7 +66,7 @@ class BindingCache:
         async for entries in read_pages(self._store, task):
             bound = (entry for entry in reversed(entries) if entry.kind is Kind.BOUND and entry.body)
             if (last := next(bound, None)) is not None:
-                found = binding_of(parse_entry(last), last.at)
+                found = binding_of(parse_entry(last, BoundBody), last.at)
         if ended:
             self._ended[task] = found
         return found
@@ -81,13 +79,13 @@ async def was_bound(store: EntryReader, task: str, agent_task: str) -> bool:
         StoreError: its journal cannot be read.
     """
     async for entries in read_pages(store, task):
-        bound = (parse_entry(each) for each in entries if each.kind is Kind.BOUND and each.body)
-        if any(binding_of(each).task == agent_task for each in bound):
+        bound = (parse_entry(each, BoundBody) for each in entries if each.kind is Kind.BOUND and each.body)
+        if any(Bound.of(each).task == agent_task for each in bound):
             return True
     return False
 
 
-def binding_of(bound: Json, at: int = 0) -> Binding:
+def binding_of(bound: BoundBody, at: int = 0) -> Binding:
     """Returns the binding in the body of a ``bound`` entry."""
     forgotten = bound.get("forgotten", {}).get("reason", "")
     endpoint, task, context, process = Bound.of(bound)

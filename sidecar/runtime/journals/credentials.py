@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Mapping
+from typing import Any, Final
 
 from bridge.a2a.auth.credentials import Credentials, Pairs, declared_names, find
 from bridge.lifecycle import answered
@@ -18,7 +19,8 @@ from sidecar.base.records import Json
 from sidecar.base.responses import CALLER
 from sidecar.runtime.environment import Environment
 
-HEADERS, DIGESTS = "headers", "digests"
+HEADERS: Final = "headers"
+DIGESTS: Final = "digests"
 
 _OF_EVERY_CLIENT = frozenset({"user-agent", "a2a-extensions", "x-a2a-extensions", CALLER})
 """Headers that carry no credentials. If a request has no others, nothing is stored."""
@@ -72,14 +74,14 @@ class ClientCredentials:
         """Returns the digests of a request's credentials."""
         return Credentials.of(self.secrets_of(headers))
 
-    def stored_headers(self, body: Json) -> Mapping[str, str] | None:
+    def stored_headers(self, body: Mapping[str, Any]) -> Mapping[str, str] | None:
         """Returns the request's headers in an entry; None if they were not kept or cannot be read."""
         try:
             return self.sealer.unseal(body[HEADERS]) if HEADERS in body else None
         except SecretUnreadable:
             return None
 
-    def stored_credentials(self, body: Json) -> Credentials | None:
+    def stored_credentials(self, body: Mapping[str, Any]) -> Credentials | None:
         """Returns the digests of the credentials in an entry; None if they are missing or unreadable."""
         try:
             if digests := body.get(DIGESTS):
@@ -92,6 +94,6 @@ class ClientCredentials:
         return Credentials() if self.options.keep_credentials else None
 
 
-def put_in_force(body: Json) -> answered.CredentialsInForce:
+def put_in_force(body: Mapping[str, Any]) -> answered.CredentialsInForce:
     """Returns the grant after which the task runs with an entry's credentials."""
     return answered.CredentialsInForce(body[HEADERS])

@@ -10,11 +10,11 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from bridge.a2a.protocol.faults import A2AFault
-from bridge.entries import parse_entry
+from bridge.entries import TerminalBody, parse_entry
 from bridge.journal import Entry, Kind
-from bridge.jsontext import parse_stored
 from bridge.lifecycle.handoff import Handoff, attempts_delta
 from bridge.lifecycle.recovery import Reattach, Resume
+from sidecar.base.util.command_line import counted
 
 log = logging.getLogger(__name__)
 
@@ -88,11 +88,6 @@ def task_ended_error(task_id: str, state: str) -> A2AFault:
     return A2AFault("UnsupportedOperation", f"Task {task_id} is in terminal state {state}", {"taskId": task_id})
 
 
-def format_runs(count: int) -> str:
-    """Formats a number of runs."""
-    return f"{count} run" if count == 1 else f"{count} runs"
-
-
 def orphaned_message(reason: str) -> str:
     """Returns the log text for an orphaned handoff: the reason and the next step."""
     return f"{_NEXT.get(reason, _RETRY)} ({reason})"
@@ -131,16 +126,14 @@ def takeover_line(handoff: Handoff, decision: Reattach | Resume) -> str:
 def dead_letter_message(count: int, lost: Sequence[str]) -> str:
     """Returns the status text of a dead letter.
 
-    Args:
-        count: the number of runs started.
-        lost: the result of ``loss_reasons``.
+    ``lost`` is the result of ``loss_reasons``.
     """
     causes = Counter(_CAUSES.get(each, "the run was lost") for each in lost)
     if len(causes) == 1:
         summary = f"{next(iter(causes))} in {'it' if count == 1 else 'each of them'}"
     else:
         summary = ", ".join(f"{cause} in {times} of them" for cause, times in causes.items())
-    return f"Given up after {format_runs(count)}{': ' if summary else ''}{summary}. The full journal is kept."
+    return f"Given up after {counted(count, 'run')}{': ' if summary else ''}{summary}. The full journal is kept."
 
 
 def log_task_end(handoff: Handoff, entries: Iterable[Entry]) -> None:
@@ -153,16 +146,16 @@ def log_task_end(handoff: Handoff, entries: Iterable[Entry]) -> None:
 
 
 def _end(handoff: Handoff, entry: Entry) -> tuple[int, str]:
-    kind, body, after = entry.kind, entry.body or b"{}", f"after {format_runs(handoff.attempts)}"
+    kind, body, after = entry.kind, entry.body or b"{}", f"after {counted(handoff.attempts, 'run')}"
     if kind is Kind.EXPIRED or (kind is Kind.REPLY and body.startswith(_ERROR)):
-        error = parse_stored(body).get("error") or {}
+        error = parse_entry(entry, TerminalBody).get("error") or {}
         message = (handoff.dispatched.get("key") or {}).get("messageId")
         outcome = "refused" if kind is Kind.EXPIRED else f"answered with error {error.get('code')} {after}"
         return logging.WARNING, f"message {message} was {outcome}: {str(error.get('message'))[:200]}"
     if kind is Kind.REPLY:
         return logging.INFO, f"answered with a message {after}"
     if kind in (Kind.FAILED, Kind.REJECTED):
-        reason = parse_stored(body).get("reason")
+        reason = parse_entry(entry, TerminalBody).get("reason")
         return logging.WARNING, f"{kind} {after}: {reason}" if reason else f"{kind} by its agent {after}"
     return logging.INFO, f"{kind} {after}"
 

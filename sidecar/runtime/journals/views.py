@@ -37,13 +37,8 @@ def row_of(
 ) -> TaskView:
     """Builds the view row of a handoff.
 
-    Args:
-        handoff: the fold of its journal.
-        fold: the Task as clients see it.
-        caller: the caller that the task belongs to.
-        context_id: the public context id.
-        at_ms: the status time to use if the status has no timestamp.
-        with_task: whether a finished Task goes into the row if it fits.
+    ``at_ms`` is the status time if the status has no timestamp. With ``with_task``, a finished Task goes into the
+    row if it fits.
     """
     exists = fold.exists and handoff.terminal not in (Kind.REPLY, Kind.EXPIRED)
     status = fold.status if exists else {}

@@ -14,7 +14,7 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import Protocol
 
-from bridge.entries import parse_entry
+from bridge.entries import ReviewBody, parse_entry
 from bridge.errors import BridgeError
 from bridge.journal import Entry
 from bridge.jsontext import parse, write
@@ -109,7 +109,7 @@ class ReviewMonitor:
             reason = "unknown"
             with suppress(StoreError, BridgeError):
                 if (entry := await _entry(self._store, each)) is not None:
-                    reason = str(parse_entry(entry).get("reason"))
+                    reason = str(parse_entry(entry, ReviewBody).get("reason"))
             template = "task %s: still needs review: %s; see dhp-sidecar review show %s"
             extra = {"task": each.task, "fence": 0}
             log.warning(template, each.task, visible(reason), each.task[:8], extra=extra)

@@ -17,6 +17,7 @@ from bridge.calls.stored.ledger import (
     CallPhase,
     step_of,
 )
+from bridge.entries import BoundBody, DispatchedBody, OrphanedBody
 from bridge.errors import BridgeError
 from bridge.forks.copies import FORK, Copy, Original, fork_key, possible_forks
 from bridge.forks.retries import RETRY, RetryCopy, effects_unknown_to
@@ -184,7 +185,7 @@ class Forks:
             hint = "a retry would repeat them; give the sidecar the recording options that the task ran with"
             raise OrderRefused(NOT_RECORDED_HERE, text, hint)
 
-    async def of(self, dispatched: Json) -> list[str]:
+    async def of(self, dispatched: DispatchedBody) -> list[str]:
         """Returns the ids of a task's forks that the store still has, oldest first."""
         return [*filter(None, (await self._generations(dispatched)).values())]
 
@@ -221,13 +222,13 @@ class Forks:
             context = known or (task if link.get("test") else str(uuid4()))
             named = {**old["key"], "task": key.task, "messageId": key.message_id, "generation": generation}
             body = self._claimer.dispatched_body(task, intent, intent_id, named)
-            body |= {name: old[name] for name in _FROM_ORIGINAL if name in old} | credentials
+            body |= {name: old.get(name) for name in _FROM_ORIGINAL if name in old} | credentials
             body |= {"context": old.get("context") and context, FORK: link}
             event = submitted_event(task, context, message_of(body))
             opening = [
                 *self._claimer.first_entries(body, None, ready=False, given_up=False),
                 Draft(Kind.EVENT, write({"event": event})),
-                Draft(Kind.BOUND, write({"endpoint": "", "task": "", "context": ""})),  # calls need a binding
+                Draft(Kind.BOUND, write(BoundBody(endpoint="", task="", context=""))),  # calls need a binding
                 Draft(Kind.CALL, write(FORMAT_ENTRY)),
                 Draft(Kind.CALL, write({"phase": CallPhase.FORK, "call": 0, "copying": True})),
             ]
@@ -239,7 +240,7 @@ class Forks:
             closing = [
                 *more,
                 Draft(Kind.CALL, write({"phase": CallPhase.FORK, "call": 0})),
-                Draft(Kind.ORPHANED, write({"reason": FORK, "by": name, "to": name})),
+                Draft(Kind.ORPHANED, write(OrphanedBody(reason=FORK, by=name, to=name))),
             ]
             fold = TaskFold.from_task(event["task"])
             if await self._ownership.begin_unowned(task, opening, [*copied, *closing], fold, context):
@@ -250,7 +251,7 @@ class Forks:
         """Returns a journal with all its bodies, which an owner's copy lacks."""
         return [each async for each in entries_of(self._store, task)]
 
-    async def _generations(self, dispatched: Json) -> dict[int, str]:
+    async def _generations(self, dispatched: DispatchedBody) -> dict[int, str]:
         """Returns the ids of a task's forks by generation; "" for one that is erased or deleted."""
         found: dict[int, str] = {}
         for generation, task in possible_forks(dispatched, found):

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.calls.stored.ledger import FORMAT
 from bridge.consensus.quorum import Append, Claim, Granted, Refusal, Refused
+from bridge.entries import PushBody, claimed_draft
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from bridge.lifecycle.envelope import Intent
@@ -68,14 +69,7 @@ class Claimer:
         self._env, self._lease, self._agent, self._store = env, lease, agent, store
 
     def dispatched_body(self, task: str, intent: Intent, handoff: str, key: Json) -> Json:
-        """Returns the body of a ``dispatched`` entry, for a new message or an adopted task.
-
-        Args:
-            task: the public task id.
-            intent: the requested work.
-            handoff: the hash of the intent.
-            key: the message key, with its generation.
-        """
+        """Returns the body of a ``dispatched`` entry, for a new message or an adopted task."""
         return {
             "task": task,
             "handoff": handoff,
@@ -106,7 +100,7 @@ class Claimer:
         return Draft(Kind.BOUND, write(body | self._agent.run_members(is_rerun=is_rerun)))
 
     def first_entries(
-        self, body: Json, receiver: Json | None, *, ready: bool, given_up: bool, to: str = ""
+        self, body: Json, receiver: PushBody | None, *, ready: bool, given_up: bool, to: str = ""
     ) -> list[Draft]:
         """Returns the entries of a journal's first commit.
 
@@ -119,7 +113,7 @@ class Claimer:
         """
         drafts = [
             Draft(Kind.DISPATCHED, write(body)),
-            Draft(Kind.CLAIMED, write({"owner": self._lease.name, "attempt": 0, "reason": "accepted"})),
+            claimed_draft(self._lease.name, 0, "accepted"),
         ]
         if receiver is not None:
             drafts.append(Outbox().draft(len(drafts) + 1, with_default_id(receiver, body["task"])))
@@ -197,11 +191,11 @@ class Claimer:
         """Commits the ``claimed`` entry. The owner may act only after this commit."""
         handoff, entries, binding = known
         task, tip = handoff.task_id, handoff.tip
-        owner = (
-            handoff.owner if is_worker_journal(entries) else self._lease.name
-        )  # a sidecar only settles such a journal
-        body = {"owner": owner or self._lease.name, "attempt": handoff.attempts, "reason": reason}
-        drafts = [Draft(Kind.CLAIMED, write(body)), *([binding] if binding else [])]
+        worker = handoff.owner if is_worker_journal(entries) else ""  # a sidecar only settles such a journal
+        drafts = [
+            claimed_draft(worker or self._lease.name, handoff.attempts, reason),
+            *([binding] if binding else []),
+        ]
         opening = chain(tip, fence, self._env.clock.wall_ms(), drafts)
         for entry in opening:
             handoff.apply(entry, trusted=True)

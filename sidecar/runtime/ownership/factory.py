@@ -65,13 +65,8 @@ class OwnerFactory:
     ) -> Owner:  # fmt: skip
         """Returns the owner of a handoff whose claim by this session is committed.
 
-        Args:
-            handoff: the fold of its journal.
-            entries: that journal.
-            shown: the output that clients have seen so far.
-            viewer: builds the task's view row.
-            on_idle: called when the owner stops driving the agent.
-            claimed: the journal ends with the claim that this session has just made.
+        ``on_idle`` is called when the owner stops driving the agent. With ``claimed``, the journal ends with the
+        claim that this session has just made.
         """
         env, lease, peers, agent, store = self._env, self._lease, self._peers, self._agent, self._store
         credentials, lookup, background = self._credentials, self._lookup, BackgroundTasks()

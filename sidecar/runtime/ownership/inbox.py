@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 from bridge.a2a.protocol.dialect import CANCELED, FAILED
+from bridge.entries import CancelBody, PushBody
 from bridge.journal import Draft, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle import answered
 from bridge.lifecycle.handoff import Handoff
-from bridge.lifecycle.push import clear_receivers_body
 from bridge.lifecycle.states import State
 from bridge.run.transitions import doubts_only_output
 from sidecar.base.errors import Fenced
@@ -39,10 +40,7 @@ def needs_no_agent(body: bytes) -> bool:
 async def apply_order(owner: Owner, order: Json, inbox: Sequence[int] = ()) -> None:
     """Carries out an order if it still applies.
 
-    Args:
-        owner: the task's owner.
-        order: ``{action, by, fence, ...}``, as built by ``runtime.operators.admin``.
-        inbox: ids of the inbox rows that carried it.
+    ``runtime.operators.admin`` builds the order, and ``inbox`` has the ids of the rows that carried it.
     """
     handoff = owner.journal.handoff
     if not _order_applies(handoff, order):
@@ -63,7 +61,7 @@ async def apply_order(owner: Owner, order: Json, inbox: Sequence[int] = ()) -> N
         case "cancel" if not order["force"]:
             await owner.cancel({"by": by, "metadata": {}}, inbox)
         case "cancel":
-            owner.write([Draft(Kind.CANCEL, write({"by": by, "metadata": {}}))], (), inbox)
+            owner.write([Draft(Kind.CANCEL, write(CancelBody(by=by, metadata={})))], (), inbox)
             await owner.abort(CANCELED, "Canceled by an operator.")
         case "fail":
             await owner.abort(FAILED, order["why"])
@@ -96,7 +94,7 @@ def _order_applies(handoff: Handoff, order: Json) -> bool:
 def _clear_webhooks(handoff: Handoff) -> list[Draft]:
     """Returns the entry that removes the task's webhooks before an erase, stopping deliveries in flight."""
     outbox = handoff.push
-    return [outbox.draft(handoff.tip.seq + 1, clear_receivers_body())] if outbox is not None else []
+    return [outbox.draft(handoff.tip.seq + 1, PushBody(forgotten=True))] if outbox is not None else []
 
 
 def _consume(owner: Owner, inbox: Sequence[int]) -> None:
@@ -116,11 +114,7 @@ FORWARDED_CANCELS_MAX = 10_000
 
 
 class InboxConsumer:
-    """Moves inbox rows into journals.
-
-    Args:
-        ownership: claims handoffs and finds their local owners.
-    """
+    """Moves inbox rows into journals."""
 
     def __init__(self, lease: OwnLease, store: InboxStore, ownership: OwnerRegistry) -> None:
         self._lease, self._store = lease, store
@@ -190,7 +184,8 @@ class InboxConsumer:
         return position if kind == "input" else position or owner.journal.committed
 
     async def _journal_item(self, owner: Owner, row: InboxRow) -> int:
-        body, inbox = parse_stored(row.body), [row.id] if row.id else []
+        body: Any = parse_stored(row.body)  # the row's kind gives its type
+        inbox = [row.id] if row.id else []
         verified = row.kind not in FROM_CALLERS or await self._ownership.is_verified(
             owner.journal.handoff, row.kind, body
         )

@@ -195,12 +195,7 @@ HURRIED_S = 4.0
 
 
 class Drainer:
-    """Ends this sidecar's work in good order.
-
-    Args:
-        ownership: the handoffs to hand over.
-        renewer: announces the drain to the other sidecars.
-    """
+    """Ends this sidecar's work in good order."""
 
     def __init__(
         self, env: Environment, lease: OwnLease, peers: PeerDirectory, link: AgentLink, ownership: OwnerRegistry,

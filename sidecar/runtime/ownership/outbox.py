@@ -12,9 +12,10 @@ from typing import NamedTuple
 from bridge.a2a.protocol.dialect import SUBMITTED, WORKING, state_of
 from bridge.a2a.task.fold import TaskFold, task_json
 from bridge.a2a.task.journal_fold import refold
+from bridge.entries import PushBody
 from bridge.jsontext import parse
 from bridge.lifecycle import push
-from bridge.lifecycle.push import Body, DeliveryStatus, Outbox, Receiver
+from bridge.lifecycle.push import DeliveryStatus, Outbox, Receiver
 from sidecar.base.errors import StoreError, StoreUnavailable
 from sidecar.base.failpoints import reach
 from sidecar.base.ports import DeliveryResult, EntryReader, Notification, PushSender
@@ -136,10 +137,6 @@ class OwnershipStatus(NamedTuple):
 
 class WebhookDelivery:
     """Posts all pending events of a task to one receiver.
-
-    Args:
-        outboxes: gives access to the journal.
-        receiver: the receiver as recorded in the journal.
 
     Attributes:
         fence: the fence number under which this session owns the task.
@@ -347,7 +344,7 @@ class Outboxes:
             return OwnershipStatus(owned=False, ended=False)
         return OwnershipStatus(owned=True, ended=row.terminal)
 
-    async def commit_change(self, task: str, body: Body) -> bool:
+    async def commit_change(self, task: str, body: PushBody) -> bool:
         """Commits a change to a webhook's state. Returns False if another session owns the task."""
         owner = await self._own(task, "")
         if owner is None and (await self.ownership_status(task)).owned:
@@ -356,7 +353,7 @@ class Outboxes:
             return False
         return await owner.journal.written(self.change(owner.journal, body))
 
-    def change(self, journal: OwnedJournal, body: Body, inbox: Sequence[int] = ()) -> int:
+    def change(self, journal: OwnedJournal, body: PushBody, inbox: Sequence[int] = ()) -> int:
         """Writes a change to a task's receivers.
 
         Args:
@@ -383,7 +380,7 @@ class Outboxes:
         """Cancels a task's children and records that. After a store error, the next sweep begins again."""
         try:
             await self.children.cancel_all(task, fence)
-            await self.commit_change(task, push.children_body(open_=False))
+            await self.commit_change(task, PushBody(children=False))
         except StoreError as error:
             template = "task %s: canceling its children is paused: %s"
             log.warning(template, task, error, extra={"task": task, "fence": fence})

@@ -11,7 +11,7 @@ from functools import partial
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, COMPLETED, FAILED
 from bridge.a2a.protocol.faults import A2AFault
-from bridge.entries import parse_entry
+from bridge.entries import InputBody, parse_entry
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.lifecycle import answered
@@ -50,11 +50,8 @@ log = logging.getLogger(__name__)
 def input_generation(inputs: Sequence[Json], message_id: str, key: KeyRow) -> tuple[int, bool]:
     """Returns the generation of a later message, and whether the journal already holds it.
 
-    Args:
-        inputs: the bodies of the task's ``input`` entries.
-        message_id: the message's id.
-        key: the key that the sending sidecar computed. It has ruled out earlier generations, so only an equal
-            input of this generation or a later one is the same message.
+    The sending sidecar has computed ``key``. It has ruled out earlier generations, so only an equal input of this
+    generation or a later one is the same message.
     """
     digests = [each.get("digest") for each in inputs if each["id"] == message_id]
     for generation in range(key.generation, len(digests)):
@@ -68,7 +65,7 @@ async def input_position(store: EntryReader, task: str, message_id: str, digest:
     found = 0
     async for entry in entries_of(store, task):
         if entry.kind is Kind.INPUT and entry.body:
-            body = parse_entry(entry)
+            body = parse_entry(entry, InputBody)
             if (body["id"], body.get("digest")) == (message_id, digest):
                 found = entry.seq
     return found
@@ -79,12 +76,8 @@ async def input_was_refused(
 ) -> bool:
     """Returns whether the agent answered a message with an HTTP failure, which makes a repeat a new try.
 
-    Args:
-        store: holds the journal.
-        row: the message's key.
-        message_id: the message's id.
-        first: it is the first message of its task.
-        changed: the repeat has other content, so that any error counts.
+    ``first`` says that it is the first message of its task. With ``changed``, the repeat has other content, so
+    that any error counts.
     """
     positions: list[int] = []
     async for entry in entries_of(store, row.task_id):
@@ -114,11 +107,7 @@ _SENDING = {RunPhase.COMMITTING, RunPhase.RESTORING, RunPhase.STREAMING}
 class Owner:
     """Drives one handoff.
 
-    Args:
-        journal: the handoff's journal, owned by this session.
-        driver: runs the run machine.
-        background: holds the background tasks, also the driver's.
-        on_idle: called when the owner stops driving the agent.
+    ``background`` also holds the driver's tasks. ``on_idle`` is called when the owner stops driving the agent.
 
     Attributes:
         idle_since: the monotonic time of the last activity, in seconds.

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
-from typing import Protocol
+from typing import Any, Protocol
 from uuid import uuid4
 from weakref import WeakSet
 
@@ -18,7 +18,7 @@ from bridge.a2a.protocol.dialect import COMPLETED, INPUT_REQUIRED, WORKING
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import FOLDED, advance, message_of, submitted_event
-from bridge.entries import parse_entry
+from bridge.entries import DispatchedBody, parse_entry
 from bridge.journal import Draft, Entry, Fence, Kind, Tip, unloaded
 from bridge.jsontext import write
 from bridge.lifecycle import answered
@@ -172,7 +172,7 @@ class OwnerRegistry:
         Raises:
             StoreError: the journal may be incomplete.
         """
-        viewer = self._new_viewer(fold, Caller.of(parse_entry(opening[0])), context)
+        viewer = self._new_viewer(fold, Caller.of(parse_entry(opening[0], DispatchedBody)), context)
         async with self._one_at_a_time(task):
             created = await self._claimer.begin_journal(task, opening, viewer.current_row)
             if created is None:
@@ -355,11 +355,7 @@ class OwnerRegistry:
     async def deliver_input(self, handoff: HandoffRow, body: Json, key: KeyRow, headers: Mapping[str, str]) -> int:
         """Gives a later message to the task's owner, local or remote, to be journalled.
 
-        Args:
-            handoff: the task's row.
-            body: the body of the ``input`` entry.
-            key: the message's key, used unless the message is already journalled.
-            headers: the client's request headers.
+        ``key`` is used unless the message is already journalled.
 
         Returns:
             The journal position after which the message's events follow, or 0 while it waits in the inbox.
@@ -394,7 +390,7 @@ class OwnerRegistry:
         else:
             owner.note_answered(sent.message_id, done)
 
-    async def is_verified(self, handoff: Handoff, kind: str, body: Json) -> bool:
+    async def is_verified(self, handoff: Handoff, kind: str, body: Mapping[str, Any]) -> bool:
         """Returns whether a dispatch or an inbox item comes from a verified caller. Logs and counts it if not."""
         task = handoff.task_id
         # A "given" message has reached the agent already, as the first message of a task that was verified.
@@ -413,10 +409,10 @@ class OwnerRegistry:
         """Returns whether this sidecar should claim work: it is not draining, and has an agent or no other has."""
         return not self._lease.draining and (self._link.ready or not await self._peers.others_ready())
 
-    async def put_in_inbox(self, task: str, kind: str, body: Json) -> int:
+    async def put_in_inbox(self, task: str, kind: str, body: Mapping[str, Any]) -> int:
         """Puts an item in a task's inbox. Returns the resulting journal position, or 0 if it is still queued."""
         proof = self.requirement.proof(task, kind) if kind in FROM_CALLERS else {}
         reach("inbox.before_commit")
-        position = await self._store.inbox_put(task, kind, write(body | proof))
+        position = await self._store.inbox_put(task, kind, write({**body} | proof))
         reach("inbox.after_commit")
         return position

@@ -19,7 +19,7 @@ from typing import Any, Protocol
 from bridge.a2a.protocol.dialect import FAILED, context_id_of
 from bridge.calls.services.children import depth_of
 from bridge.consensus.lease import Evidence
-from bridge.entries import parse_entry
+from bridge.entries import OrphanedBody, parse_entry
 from bridge.journal import Entry, Kind, Tip
 from bridge.jsontext import parse_stored
 from bridge.lifecycle import answered
@@ -50,6 +50,7 @@ from sidecar.base.records import Caller, HandoffRow, SessionRow
 from sidecar.base.resources import memory
 from sidecar.base.telemetry.context import PLAIN, LogThrottle
 from sidecar.base.util.background import cancel_all, spawn, wait_for_event
+from sidecar.base.util.caches import BoundedDict
 from sidecar.runtime.agent_state.cards import Predecessors
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.refused_runs import load_refusal
@@ -89,12 +90,7 @@ class OrphanTracker:
         self._since: dict[tuple[str, bool], float] = {}
 
     def waited_ms(self, row: HandoffRow, now: float) -> int:
-        """Returns how long a handoff has been seen as an orphan, restarting when its release is committed.
-
-        Args:
-            row: the handoff's current row.
-            now: the monotonic time in seconds.
-        """
+        """Returns how long a handoff has been seen as an orphan, restarting when its release is committed."""
         return int(
             (now - self._since.setdefault((row.task, row.released and has_uncommitted_entries(row)), now)) * 1000
         )
@@ -140,7 +136,7 @@ class KeyedJobRunner:
         self._env = env
         self._fence_of, self._on_failure, self._on_room = fence_of, failed, room
         self._running: dict[str, asyncio.Task[None]] = {}
-        self._failed: dict[str, _FailedJob] = {}
+        self._failed = BoundedDict[str, _FailedJob](FAILED_MAX)
         self._closed = False
 
     def run(self, task: str, coroutine: Job) -> None:
@@ -184,9 +180,7 @@ class KeyedJobRunner:
                     self._on_room()
 
     def _fails(self, task: str) -> LogThrottle:
-        if len(self._failed) >= FAILED_MAX:
-            self._failed.clear()
-        failed = self._failed.setdefault(task, _FailedJob())
+        failed = self._failed[task] = self._failed.get(task) or _FailedJob()
         failed.not_before = self._env.clock.monotonic() + PAUSE_S
         self._env.observer.count("recovery_failures")
         self._on_failure()
@@ -233,11 +227,7 @@ class SituationBuilder:
     ) -> Situation:
         """Returns the situation of a claimable handoff, as seen by this sidecar.
 
-        Args:
-            handoff: the fold of its journal.
-            entries: that journal.
-            standbys: the names of the sidecars that could run it.
-            orphaned_ms: how long this sidecar has seen it without a live owner.
+        ``standbys`` could run it, and this sidecar has seen it without a live owner for ``orphaned_ms``.
         """
         owned_here = handoff.owner == self._lease.name
         order, given_up, waited_ms = rank(standbys, handoff.task_id), _needs_new_run(entries), orphaned_ms
@@ -307,7 +297,7 @@ def _intended_owner(entries: Sequence[Entry]) -> str:
         if entry.kind is Kind.CLAIMED:
             return ""
         if entry.kind is Kind.ORPHANED and entry.body is not None:
-            return str(parse_entry(entry).get("to") or "")
+            return str(parse_entry(entry, OrphanedBody).get("to") or "")
     return ""
 
 

@@ -76,11 +76,7 @@ class _Folded(NamedTuple):
 
 
 class TaskOwners:
-    """Folds journals for decisions about access.
-
-    Args:
-        ownership: has the journals that are in memory.
-    """
+    """Folds journals for decisions about access."""
 
     def __init__(
         self, env: Environment, store: RequestStore, credentials: ClientCredentials, ownership: OwnerRegistry
@@ -172,10 +168,6 @@ class Decision(NamedTuple):
 
 class AccessControl:
     """Decides who may use which task.
-
-    Args:
-        ownership: journals the credentials that the agent accepts.
-        inquiries: asks the agents.
 
     Attributes:
         owners: looks up the tasks' creators.

@@ -16,6 +16,7 @@ from bridge.a2a.auth.credentials import digest, required_by
 from bridge.a2a.reconciliation.adoption import AdoptedTask, adopt_task
 from bridge.a2a.task.journal_fold import refold
 from bridge.consensus.placement import MEMBERS
+from bridge.entries import claimed_draft
 from bridge.errors import BridgeError
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
@@ -72,10 +73,7 @@ class TaskAdopter:
     async def adopt(self, task: str, caller: Caller, headers: Mapping[str, str]) -> bool:
         """Creates a journal for a task that only the agent knows.
 
-        Args:
-            task: a task id that has no journal.
-            caller: the caller that the task will belong to.
-            headers: the request's headers, which the agent uses to authorize the lookup.
+        The agent authorizes the lookup by ``headers``, and the task will belong to ``caller``.
 
         Returns:
             Whether a journal with that id exists now.
@@ -169,10 +167,11 @@ class TaskAdopter:
         key = {"tenant": caller.tenant, "principal": caller.principal, **named}
         body = self._claimer.dispatched_body(task, intent, handoff_id(intent), key)
         body |= {"context": past.context or None, **extra_fields}
-        claimed = {"owner": self._lease.name, "attempt": 0, "reason": "adopted"}
         drafts = [
-            Draft(Kind.DISPATCHED, write(body)), Draft(Kind.CLAIMED, write(claimed)), *past.entries
-        ]  # fmt: skip
+            Draft(Kind.DISPATCHED, write(body)),
+            claimed_draft(self._lease.name, 0, "adopted"),
+            *past.entries,
+        ]
         fold = refold(drafts)
         keys = (
             [reservation(caller, past.context, task)]

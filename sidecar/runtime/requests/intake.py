@@ -19,7 +19,7 @@ from bridge.a2a.protocol.dialect import TERMINAL_STATES
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.a2a.turns.resume import PROBED
 from bridge.calls.services.children import CHILD_HIDDEN, Parent, parse_child_alias
-from bridge.entries import parse_entry
+from bridge.entries import InputBody, parse_entry
 from bridge.journal import Kind
 from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.envelope import (
@@ -231,7 +231,11 @@ class Intake:
         if Parent.of(call.headers) is None or is_random_uuid(message_id):
             return found
         async for entry in entries_of(self._store, task):
-            if entry.kind is Kind.INPUT and entry.body and (body := parse_entry(entry))["id"] == message_id:
+            if (
+                entry.kind is Kind.INPUT
+                and entry.body
+                and (body := parse_entry(entry, InputBody))["id"] == message_id
+            ):
                 found[len(found)] = Parent.of(self._credentials.stored_headers(body) or {})
         return found
 

@@ -18,6 +18,7 @@ from bridge.a2a.protocol import push_config as config
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.a2a.protocol.params import PAGE_SIZE_MAX, integer, invalid, optional, required
 from bridge.a2a.reconciliation.adoption import adopted_from
+from bridge.entries import PushBody
 from bridge.lifecycle import push
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import Outbox, Receiver
@@ -39,12 +40,7 @@ POLL_S = 0.02
 
 
 class TaskPushConfigs:
-    """Manages the webhook receivers of all tasks.
-
-    Args:
-        ownership: the handoffs owned here.
-        reading: checks which tasks a caller may see.
-    """
+    """Manages the webhook receivers of all tasks."""
 
     def __init__(  # noqa: PLR0913, PLR0917
         self, env: Environment, agent: LocalAgent, store: EntryReader, hub: StreamHub, push_sender: PushSender,
@@ -119,7 +115,7 @@ class TaskPushConfigs:
         change = push.setting(raw_config.get("id") or "", *await self._seal(validated))
         return replace(call, receiver=change)
 
-    async def set(self, task: str, change: Json, caller: Caller, headers: Mapping[str, str]) -> None:
+    async def set(self, task: str, change: PushBody, caller: Caller, headers: Mapping[str, str]) -> None:
         """Journals a ``push.setting`` and deletes the agent's own receiver with the same id.
 
         Raises:
@@ -130,14 +126,14 @@ class TaskPushConfigs:
         with suppress(AgentError, A2AFault):  # on failure both post: duplicates are allowed, gaps are not
             await self._delete_at_agent(handoff, change["set"]["id"], caller, headers)
 
-    async def set_with_message(self, task: str, change: Json, call: SendCall) -> Json:
+    async def set_with_message(self, task: str, change: PushBody, call: SendCall) -> PushBody:
         """Journals the webhook of a later message, like ``set``. Returns the change that takes it back."""
         id_ = change["set"]["id"]
         before = ((await self._handoff(task)).push or Outbox()).receivers.get(id_)
         await self.set(task, change, call.caller, call.headers)
         return push.deletion(id_) if before is None else push.setting(id_, before.host, before.sealed)
 
-    def undo_if_refused(self, sent: AcceptedMessage, undo: Json) -> None:
+    def undo_if_refused(self, sent: AcceptedMessage, undo: PushBody) -> None:
         """Waits in the background for a message's turn to end, and journals ``undo`` if the agent refuses it."""
 
         async def watch() -> None:
@@ -166,7 +162,7 @@ class TaskPushConfigs:
         if id_ in await link.receivers(task, headers, tenant=caller.tenant):
             await link.delete_receiver(task, id_, headers, tenant=caller.tenant)
 
-    async def _commit_change(self, task: str, change: Json) -> Handoff:
+    async def _commit_change(self, task: str, change: PushBody) -> Handoff:
         """Gives a change to the task's owner, local or remote, and waits until it is committed."""
         owner = await self._ownership.own(task)
         if owner is not None:
@@ -189,7 +185,7 @@ class TaskPushConfigs:
             raise StoreUnavailable(text, "repeat the same request") from None
         return handoff
 
-    def _check(self, outbox: Outbox | None, change: Json) -> None:
+    def _check(self, outbox: Outbox | None, change: PushBody) -> None:
         limit = self._env.config.push.receivers_max
         if not (outbox or Outbox()).takes(change, limit):
             raise invalid(

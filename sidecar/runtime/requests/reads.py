@@ -20,7 +20,7 @@ from bridge.a2a.protocol.dialect import ENDS_STREAM, TERMINAL_STATES
 from bridge.a2a.task.current_owner import NO_HOLDER, Holder, advance, holder_of
 from bridge.a2a.task.fold import TaskFold, task_json, with_history
 from bridge.a2a.task.journal_fold import refold
-from bridge.entries import parse_entry
+from bridge.entries import TerminalBody, parse_entry
 from bridge.journal import Kind
 from bridge.jsontext import parse, write
 from bridge.lifecycle.states import FINAL, State
@@ -71,11 +71,7 @@ class RequestStore(TaskCatalog, Readiness, Placement, KeyValue, Protocol):
 
 
 class TaskQueries:
-    """Serves GetTask, ListTasks and the snapshot that starts a subscription.
-
-    Args:
-        ownership: the handoffs owned here.
-    """
+    """Serves GetTask, ListTasks and the snapshot that starts a subscription."""
 
     def __init__(self, env: Environment, lease: OwnLease, store: RequestStore, ownership: OwnerRegistry) -> None:
         self._env, self._lease, self._store = env, lease, store
@@ -235,7 +231,7 @@ class TaskQueries:
         if view is not None and not view.listed:
             async for entry in entries_of(self._store, task):
                 if entry.kind is Kind.REPLY and entry.body is not None:
-                    return str(parse_entry(entry).get("elsewhere", {}).get("task", ""))
+                    return str(parse_entry(entry, TerminalBody).get("elsewhere", {}).get("task", ""))
         return ""
 
     async def _list_item(self, view: TaskView, caller: Caller, query: ListQuery) -> Json:

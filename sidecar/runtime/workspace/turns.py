@@ -87,10 +87,6 @@ class Heartbeat:
 class TaskWorkspace:
     """The directory of one owned task. Its methods raise ``FilesInDoubt`` after they have journalled the reason.
 
-    Args:
-        journal: the task's journal, owned by this session.
-        viewer: knows the task's caller and context.
-
     Attributes:
         context: the id that names the conversation's own directory, or "".
         calls: follows the current run's calls.

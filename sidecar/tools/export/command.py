@@ -9,7 +9,7 @@ from functools import cache
 
 from bridge.advice import quoted
 from bridge.calls.stored.ledger import CallPhase, step_of
-from bridge.entries import parse_entry
+from bridge.entries import DispatchedBody, parse_entry
 from bridge.errors import BridgeError
 from bridge.forks.secrets import StandIns
 from bridge.journal import Entry, Kind, to_line
@@ -87,7 +87,7 @@ def run(
 
 def _is_of_earlier_release(entries: Sequence[Entry]) -> bool:
     """Whether a hook has watched the task before 0.5.0 brought the system check. It is exported as it was then."""
-    accepted = parse_entry(entries[0]).get("accepted") or {}
+    accepted = parse_entry(entries[0], DispatchedBody).get("accepted") or {}
     members = {name for entry in entries if entry.kind is Kind.BOUND for name in parse_entry(entry)}
     return "format" not in accepted and "hooked" in members and "checked" not in members
 

@@ -13,7 +13,7 @@ from bridge.a2a.cards.source import split
 from bridge.a2a.protocol.dialect import ENDS_STREAM, context_id_of
 from bridge.a2a.turns.repeats import TaskRecord
 from bridge.a2a.turns.shared_history import PREFIX, Served
-from bridge.entries import parse_entry
+from bridge.entries import DispatchedBody, parse_entry
 from bridge.forks.copies import Original
 from bridge.journal import Entry, Kind
 from bridge.jsontext import Json, parse_stored
@@ -93,7 +93,7 @@ def cases_of(source: str, config: Config) -> list[Case]:
 
 def card_path(reader: JournalReader, dispatched: Entry) -> str:
     """Returns the path of the card of a task's agent, or "" if none is stored."""
-    card = reader.value(group_card_key(parse_entry(dispatched).get("group", "")))
+    card = reader.value(group_card_key(parse_entry(dispatched, DispatchedBody).get("group", "")))
     return split(parse_stored(card.encode()))[1].path if card else ""
 
 

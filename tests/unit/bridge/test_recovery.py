@@ -21,12 +21,11 @@ from bridge.lifecycle.recovery import (
     own_share_first,
 )
 from bridge.lifecycle.states import FINAL, State
-from tests.unit.bridge.support.journals import TASK, body_for, journal, walks
+from tests.unit.bridge.support.journals import TASK, journal, walks
 
 K = Kind
 FRESH = (K.BOUND, {"fresh": True})
 STARTED = (K.DISPATCHED, K.CLAIMED, FRESH)
-BOUND = body_for(K.BOUND, fresh=True)
 NORTH = Situation(claimable=True, mine=True, agent_ready=True)
 SOUTH = Situation(claimable=True, mine=False, agent_ready=True)
 
@@ -43,22 +42,22 @@ def but(seen: Situation, **changes: Any) -> Situation:
 def test_neither_the_first_run_nor_the_last_is_bound_with_its_claim() -> None:
     limits = Limits(attempts_max=4)
     assert [run for run in range(1, 5) if binds_with_claim(Resume(0, run), limits)] == [2, 3]
-    assert not binds_with_claim(Reattach(BOUND), limits)
+    assert not binds_with_claim(Reattach(), limits)
 
 
 def test_a_live_run_is_not_run_twice() -> None:
     lost = handoff(*STARTED, K.STEP, K.ORPHANED)
     for known in (BoundRun.ALIVE, BoundRun.UNKNOWN):
-        assert decide(lost, but(NORTH, bound_run=known)) == Reattach(BOUND)
-        assert decide(lost, but(SOUTH, bound_run=known, rank=3, agent_ready=False)) == Reattach(BOUND)
+        assert decide(lost, but(NORTH, bound_run=known)) == Reattach()
+        assert decide(lost, but(SOUTH, bound_run=known, rank=3, agent_ready=False)) == Reattach()
     assert decide(lost, NORTH) == Resume(4, 2)
 
 
 @pytest.mark.parametrize("state", [[], [K.ORPHANED], [K.SUSPENDED], [K.REVIEW]], ids=str)
 def test_a_cancel_is_carried_out_not_resumed(state: list[Kind]) -> None:
     pending_cancels = handoff(*STARTED, *state, K.CANCEL)
-    assert decide(pending_cancels, but(NORTH, agent_ready=False)) == Cancel(BOUND)
-    assert decide(pending_cancels, but(NORTH, bound_run=BoundRun.ALIVE)) == Cancel(BOUND)
+    assert decide(pending_cancels, but(NORTH, agent_ready=False)) == Cancel()
+    assert decide(pending_cancels, but(NORTH, bound_run=BoundRun.ALIVE)) == Cancel()
     assert decide(pending_cancels, but(SOUTH, rank=1)) == Wait("not_first", 200)
 
 

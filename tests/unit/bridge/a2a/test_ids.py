@@ -128,7 +128,7 @@ def test_another_task_or_context_is_a_conflict_that_changes_nothing(
 
 
 def test_an_agent_that_takes_another_id_on_every_turn_keeps_one_public_id() -> None:
-    ids = IdMap("T", "C", follow=True)
+    ids = IdMap("T", "C")
     seen = set()
     for turn in range(4):
         agent = f"a{turn}"
@@ -136,24 +136,14 @@ def test_an_agent_that_takes_another_id_on_every_turn_keeps_one_public_id() -> N
             body = next(iter(ids.to_public(event).values()))
             seen.add((body.get("taskId", body.get("id")), body["contextId"]))
         assert ids.bound() == (agent, f"c{turn}")
-        sent = ids.to_agent({"message": {"messageId": "m", "taskId": "T", "contextId": "C"}})
-        assert sent["message"] == {"messageId": "m", "taskId": agent, "contextId": f"c{turn}"}
         ids.rebind()
     assert seen == {("T", "C")}
 
 
-def test_a_clients_ids_are_translated_to_the_agents() -> None:
-    params = {
-        "message": message("T", "C") | {"referenceTaskIds": ["T", "T2", "unknown"]},
-        "configuration": {"taskPushNotificationConfig": {"taskId": "T", "id": "config", "url": "http://x"}},
-        "metadata": {"taskId": "T"},
-    }
-    bound(**OTHERS).to_agent(params)
-    assert params == {
-        "message": message("agent-t", "agent-c") | {"referenceTaskIds": ["agent-t", "agent-other", "unknown"]},
-        "configuration": {"taskPushNotificationConfig": {"taskId": "agent-t", "id": "config", "url": "http://x"}},
-        "metadata": {"taskId": "T"},
-    }
+def test_a_clients_references_are_translated_to_the_agents() -> None:
+    sent = {"referenceTaskIds": ["T", "T2", "unknown"]}
+    bound(**OTHERS).references_to_agent(sent)
+    assert sent == {"referenceTaskIds": ["agent-t", "agent-other", "unknown"]}
 
 
 def test_a_message_that_was_sent_under_a_new_id_is_shown_under_the_clients():

@@ -15,8 +15,9 @@ from bridge.calls.services.children import (
     Progress,
 )
 from bridge.calls.stored.ledger import CallLedger
+from bridge.entries import PushBody
 from bridge.journal import Kind
-from bridge.lifecycle.push import Outbox, children_body
+from bridge.lifecycle.push import Outbox
 from bridge.steps.history import History
 
 A, B, C = (str(uuid.uuid4()) for _ in range(3))
@@ -96,9 +97,9 @@ def test_a_stream_is_complete_when_its_child_ends_or_asks(events, is_complete):
 
 @pytest.mark.parametrize(("end", "cancels"), [(Kind.CANCELED, True), (Kind.FAILED, True), (Kind.COMPLETED, False)])
 def test_cancelling_children_is_due_after_a_bad_end_until_it_is_recorded(end, cancels):
-    outbox = Outbox().after_push_entry(1, Kind.PUSHED, children_body(open_=True)).after_entry(2, end)
+    outbox = Outbox().after_push_entry(1, Kind.PUSHED, PushBody(children=True)).after_entry(2, end)
     assert (outbox.draft(3, {}).kind is Kind.PUSH) is cancels
-    assert outbox.draft(3, children_body(open_=False)).kind is Kind.PUSHED
+    assert outbox.draft(3, PushBody(children=False)).kind is Kind.PUSHED
 
 
 def test_a_message_that_was_turned_away_is_sent_again_with_its_new_ids():

@@ -94,7 +94,7 @@ REPLIES = {
 }
 CHECKING = (do.Restore, do.Send, do.FinishTurn, do.ReadTask, do.Complete)
 ANY_TIME = [
-    on.Start(lines.BEGIN), on.Recover(recovery.Resume(0, 2)), on.Recover(recovery.Reattach({})),
+    on.Start(lines.BEGIN), on.Recover(recovery.Resume(0, 2)), on.Recover(recovery.Reattach()),
     on.Message(lines.MORE), on.Answer(lines.YES), on.Answer(lines.NO, lines.YES), on.Cancel(), on.Stalled(),
     on.AgentHung(), on.CallUnsettled(), on.HandOver("drain"), on.Draining(), on.Resolve({}), on.Fenced(),
     on.Crashed(), on.Forwarded(lines.MORE), on.CancelSent(), on.CancelTimeout(), on.CloseTimeout(),

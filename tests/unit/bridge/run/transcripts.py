@@ -175,7 +175,7 @@ def reads_again(reply, count):
 
 
 FORGOTTEN = (on.TaskMissing(), "holding", *HOLD)
-REBOUND = [{"begun": True, "named": True}, (on.Recover(recovery.Reattach({})), "committing", do.Bind(REATTACH))]
+REBOUND = [{"begun": True, "named": True}, (on.Recover(recovery.Reattach()), "committing", do.Bind(REATTACH))]
 TAKEN_OVER = [*REBOUND, (on.Committed(), "reattaching", do.Attach(), do.ReadTask())]
 REPLAYING = [
     *RESUMED,
@@ -1134,7 +1134,7 @@ TRANSCRIPTS = {
     ],
     "a reviewed task is claimed to cancel it": [
         *IN_REVIEW,
-        (on.Recover(recovery.Cancel(None)), "review", do.Deliver(on.Cancel())),
+        (on.Recover(recovery.Cancel()), "review", do.Deliver(on.Cancel())),
     ],
     "an oversized stored Task ends a cancel": [
         *CANCELLING,
@@ -1154,7 +1154,7 @@ TRANSCRIPTS = {
     ],
     "a cancel before the claim is carried out instead of a re-run": [
         {"cancel_pending": True},
-        (on.Recover(recovery.Cancel(None)), "idle", do.Deliver(on.Cancel())),
+        (on.Recover(recovery.Cancel()), "idle", do.Deliver(on.Cancel())),
         *CANCELS_AT_ONCE,
     ],
     "a cancel after the decision is carried out instead of a re-run": [
@@ -1200,7 +1200,7 @@ TRANSCRIPTS = {
     "an answer that was taken over waits for a slot": [
         *WAITING,
         FULL,
-        (on.Recover(recovery.Reattach({}), 1.0), "queued", do.AwaitSlot()),
+        (on.Recover(recovery.Reattach(), 1.0), "queued", do.AwaitSlot()),
         *granted(replace(REATTACH, since=1.0)),
     ],
     "a suspended task that a message may have moved on waits for a slot": [
@@ -1210,7 +1210,7 @@ TRANSCRIPTS = {
     ],
     "a living run is counted even without a slot": [
         FULL,
-        (on.Recover(recovery.Reattach({})), "committing", do.CountRun(), do.Bind(REATTACH)),
+        (on.Recover(recovery.Reattach()), "committing", do.CountRun(), do.Bind(REATTACH)),
     ],
     "a re-run waits for a slot, and is canceled there": [
         *PREPARING,
