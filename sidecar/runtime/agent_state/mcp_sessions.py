@@ -88,9 +88,8 @@ class SessionReader:
             if entry.kind is Kind.BOUND and entry.body:
                 bound, earlier = parse_entry(entry, BoundBody), binding
                 binding = binding_of(bound, entry.at)
-                if not (
-                    earlier.process or bound.get("fresh")
-                ):  # a run's calls may precede its agent's first event
+                # A run's calls may precede its agent's first event.
+                if not (earlier.process or bound.get("fresh")):
                     bindings = [binding if each is earlier else each for each in bindings]
             elif entry.kind is Kind.CALL and entry.body and entry.body.startswith(_STARTS):
                 body = parse_entry(entry)

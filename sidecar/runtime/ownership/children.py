@@ -12,6 +12,7 @@ from bridge.calls.services.children import OpenChildren
 from bridge.entries import parse_entry
 from bridge.journal import Kind
 from sidecar.base.ports import CHILD_NOT_FOUND, EntryReader, PushSender
+from sidecar.base.util.background import next_pause
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import entries_of
 
@@ -51,7 +52,7 @@ class RemoteChildren:
         return children.to_cancel()
 
     async def _cancel(self, parent: str, fence: int, address: str, child: str) -> None:
-        now, pause_s = self._env.clock.monotonic, PAUSE_FIRST_S
+        now, pause_s = self._env.clock.monotonic, 0.0
         began = now()
         while (result := await self._sender.cancel_child(address, child)).problem:
             retry_limit_s = self._env.config.push.end_patience_s
@@ -63,6 +64,6 @@ class RemoteChildren:
                 extra = {"task": parent, "fence": fence}
                 log.warning(template, parent, child or "of unknown id", result.problem, extra=extra)
                 return
+            pause_s = next_pause(pause_s, PAUSE_FIRST_S, 1 if result.problem == CHILD_NOT_FOUND else PAUSE_MAX_S)
             await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, 1 if result.problem == CHILD_NOT_FOUND else PAUSE_MAX_S)
         self._env.observer.count("children.canceled")
