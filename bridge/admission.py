@@ -12,7 +12,7 @@ from enum import Enum, StrEnum, auto
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
-from bridge.calls.services.coding_agents import is_coding_agent, is_published
+from bridge.calls.services.coding_agents import is_published
 from bridge.step_kinds import database_of
 
 
@@ -62,7 +62,6 @@ class Fact(StrEnum):
     NO_WORKSPACE = auto()  # a command writes the file, no workspace saves it, and repeats are allowed
     LEFT_RUNNING = auto()  # the command is an effect, and has left or used a background process
     UNOBSERVED = auto()  # nothing shows which files the command writes, and no workspace saves them
-    OLD_ENTRY = auto()  # a release before the gate has journalled the use, without facts
 
 
 HOOK_FACTS: Final = frozenset(
@@ -245,7 +244,7 @@ def _is_log(use: Use, policy: Policy) -> object:
 
 
 def _is_in_cache(use: Use, policy: Policy) -> object:
-    return Fact.OLD_ENTRY not in use.facts and _CACHE.fullmatch(_own_path(use, policy))
+    return _CACHE.fullmatch(_own_path(use, policy))
 
 
 def _is_librarys_cache(use: Use, policy: Policy) -> object:
@@ -274,7 +273,7 @@ def _is_setting(use: Use, policy: Policy) -> bool:
     if not _writes_hidden_in_home(use, policy):
         return False
     is_trusted = Fact.LIBRARY in use.facts and not policy.asks_review
-    return is_trusted or Fact.OLD_ENTRY in use.facts or _is_named_after_caller(use, policy)
+    return is_trusted or _is_named_after_caller(use, policy)
 
 
 def _is_by_coding_agent(use: Use) -> bool:
@@ -294,17 +293,8 @@ def _is_housekeeping(use: Use, policy: Policy) -> bool:
     return Fact.NO_RUN in use.facts and (is_coding_agents or _is_named_after_caller(use, policy))
 
 
-def _is_compiling(use: Use, _: Policy) -> object:
-    return Fact.OLD_ENTRY not in use.facts and _TSX.fullmatch(use.target)
-
-
 def _is_telemetry(use: Use, _: Policy) -> bool:
     return use.verb == Verb.USED and Fact.NO_RUN in use.facts and use.target.endswith(_TELEMETRY_PORTS)
-
-
-def _is_coding_agent(use: Use, _: Policy) -> bool:
-    is_old_start = Fact.OLD_ENTRY in use.facts and use.verb == Verb.STARTED
-    return Fact.PUBLISHED in use.facts or (is_old_start and is_coding_agent([use.target]))
 
 
 _PROVED, _ASSUMED = Basis.PROVED, Basis.ASSUMED
@@ -339,7 +329,7 @@ RULES: Final = (
     Exempt("log", _ASSUMED, _is_log),
     Exempt("cache", _ASSUMED, _is_librarys_cache),
     Exempt("cache-setup", _ASSUMED, _has(Fact.CACHE_SETUP)),
-    Exempt("compiler", _ASSUMED, _is_compiling),
+    Exempt("compiler", _ASSUMED, lambda use, _: _TSX.fullmatch(use.target)),
     Exempt("telemetry", _ASSUMED, _is_telemetry),
     Exempt("housekeeping", _ASSUMED, _is_housekeeping),
     Exempt("during-step", _ASSUMED, _has(Fact.DURING_STEP)),
@@ -351,7 +341,7 @@ RULES: Final = (
     Exempt("own-server", _ASSUMED, lambda use, _: use.verb == Verb.OWN_SERVER, FORGETS, keeps_state=True),
     REPLAYED_AGENT,
     Exempt("engine", _ASSUMED, _has(Fact.ENGINE), FORGETS, keeps_state=True),
-    Exempt("coding-agent", _ASSUMED, _is_coding_agent, FORGETS, keeps_state=True),
+    Exempt("coding-agent", _ASSUMED, _has(Fact.PUBLISHED), FORGETS, keeps_state=True),
 )
 """The first that applies counts. Their names are journalled, so none may change."""
 _BY_NAME: Final = {each.name: each for each in RULES}
@@ -373,15 +363,6 @@ def may_act_later(use: Use, answer: Admitted | Exempt) -> bool:
     return answer is Admitted.UNRECORDED or is_declared_work or use.verb == Verb.OWN_SERVER
 
 
-def as_journalled(verb: str, target: str, rule: str | None, home: str) -> Admitted | Exempt:
-    """Returns the answer for a use in a journal. An unknown rule, from a later release, exempts nothing.
-
-    Args:
-        verb: what the agent did; see ``Verb``.
-        target: see ``Use``.
-        rule: the name in its entry; "" if it is unrecorded, and None if the entry is older than the gate.
-        home: the agent's home directory.
-    """
-    if rule is None:
-        return admit(Use(verb, target, [Fact.OLD_ENTRY]), Policy(home=home))
+def as_journalled(rule: str) -> Admitted | Exempt:
+    """Returns the answer for the ``rule`` in a use's entry. "" or a later release's rule exempts nothing."""
     return _BY_NAME.get(rule, Admitted.UNRECORDED)

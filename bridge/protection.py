@@ -69,28 +69,20 @@ _HEADLINES: Final = {
 }
 
 
-def is_effect(verb: str, name: str, home: str) -> bool:
-    """Returns whether a use counts if nothing more is known of it, as in a release before the gate."""
-    return as_journalled(verb, name, None, home) is Admitted.UNRECORDED
-
-
-def _answers(handoff: Handoff, home: str) -> Iterator[tuple[Use, Admitted | Exempt]]:
+def _answers(handoff: Handoff) -> Iterator[tuple[Use, Admitted | Exempt]]:
     """Yields each use in a task's journal with the gate's answer."""
     coverage, rules = handoff.coverage, handoff.calls.rules if handoff.calls else {}
     for use in unrecorded_uses(handoff.calls, (), is_hooked=coverage.is_hooked):
-        yield use, as_journalled(*use, rules.get(use), coverage.home or home)
+        yield use, as_journalled(rules.get(use, ""))
     for use in coverage.further:
         yield use, Admitted.UNRECORDED
     for rule, verb, name in coverage.exemptions:
-        yield (verb, name), as_journalled(verb, name, rule, home)
+        yield (verb, name), as_journalled(rule)
 
 
-def repeated_uses(handoff: Handoff, repeatable: Sequence[str], home: str) -> list[Use]:
-    """Returns what a task has used that a re-run would use again, apart from what is declared harmless.
-
-    ``home`` is the user's home directory, for older entries of a journal that lacks the agent's.
-    """
-    uses = dict.fromkeys(use for use, answer in _answers(handoff, home) if answer is Admitted.UNRECORDED)
+def repeated_uses(handoff: Handoff, repeatable: Sequence[str]) -> list[Use]:
+    """Returns what a task has used that a re-run would use again, apart from what is declared harmless."""
+    uses = dict.fromkeys(use for use, answer in _answers(handoff) if answer is Admitted.UNRECORDED)
     return [(verb, name) for verb, name in uses if not is_declared(name, repeatable)]
 
 
@@ -115,7 +107,7 @@ def last_late_use(handoff: Handoff, times: Mapping[str, int]) -> int:
     return max(times.values(), default=-1)
 
 
-def moves_without_repeat(handoff: Handoff, repeatable: Sequence[str], home: str) -> bool:
+def moves_without_repeat(handoff: Handoff, repeatable: Sequence[str]) -> bool:
     """Returns whether recordings or checkpoints cover a task's work so far, so that a drain may hand it over.
 
     An agent that saves checkpoints guards its work itself, but ``--unrecorded review`` does not rely on that.
@@ -123,7 +115,7 @@ def moves_without_repeat(handoff: Handoff, repeatable: Sequence[str], home: str)
     coverage = handoff.coverage
     if coverage.has_gap or coverage.is_unconfirmed:
         return bool(handoff.cut) and not coverage.asks_review
-    return not repeated_uses(handoff, repeatable, home)
+    return not repeated_uses(handoff, repeatable)
 
 
 def remaking_repeats(handoff: Handoff, repeatable: Sequence[str], *, is_hooked: bool) -> bool:
@@ -249,12 +241,12 @@ class Protection(NamedTuple):
     own_writes: Sequence[str] = ()
 
     @classmethod
-    def of(cls, handoff: Handoff, home: str, *, has_late_use: bool = False) -> Protection:
+    def of(cls, handoff: Handoff, *, has_late_use: bool = False) -> Protection:
         """Judges a task by its journal, and by whether it began before the time under ``LATE_USE_KEY``."""
-        coverage, found = handoff.coverage, repeated_uses(handoff, (), home)
+        coverage, found = handoff.coverage, repeated_uses(handoff, ())
         uses = [(kind, name) for kind, name in found if name not in coverage.declared]
         is_observed = coverage.is_hooked and not (coverage.has_gap or coverage.is_unconfirmed)
-        exemptions = [(use, answer) for use, answer in _answers(handoff, home) if isinstance(answer, Exempt)]
+        exemptions = [(use, answer) for use, answer in _answers(handoff) if isinstance(answer, Exempt)]
         costs = [*_costs(handoff, exemptions, has_late_use=has_late_use).items()]
         verdict = (PROTECTED_EXCEPT if uses or costs else PROTECTED) if is_observed else NOT_OBSERVED
         harmless = [(kind, name) for kind, name in found if name in coverage.declared]
@@ -367,7 +359,7 @@ def _named(use: Use) -> str:
     return use[1] if use[0] == "used" else f"the agent {use[0]} {use[1]}"
 
 
-def review_before_rerun(handoff: Handoff, repeatable: Sequence[str], home: str, *, is_asked: bool) -> Json | None:
+def review_before_rerun(handoff: Handoff, repeatable: Sequence[str], *, is_asked: bool) -> Json | None:
     """Returns the body of the ``review`` entry that ``--unrecorded review`` puts before a new run, or None.
 
     No declaration spares a run that was not observed, since it may have used other addresses too.
@@ -375,13 +367,12 @@ def review_before_rerun(handoff: Handoff, repeatable: Sequence[str], home: str, 
     Args:
         handoff: the task, before its new run is bound.
         repeatable: the items of ``record.repeatable``.
-        home: see ``repeated_uses``.
         is_asked: this sidecar has the option. It suffices that an earlier owner had it.
     """
     coverage = handoff.coverage
     if not (is_asked or coverage.asks_review):
         return None
-    uses = [each for each in repeated_uses(handoff, repeatable, home) if each in coverage.unreviewed]
+    uses = [each for each in repeated_uses(handoff, repeatable) if each in coverage.unreviewed]
     has_gap = coverage.has_unreviewed_gap or coverage.is_unconfirmed
     if not (uses or has_gap):
         return None
@@ -390,11 +381,11 @@ def review_before_rerun(handoff: Handoff, repeatable: Sequence[str], home: str, 
 
 
 def inheritance(
-    originals: Iterable[Handoff], repeatable: Sequence[str], home: str, *, asks_review: bool
+    originals: Iterable[Handoff], repeatable: Sequence[str], *, asks_review: bool
 ) -> answered.Inherited | None:
     """Returns the record with which a fork or a retry counts as a re-run of some tasks, if it needs one."""
     uses, has_gap = dict[Use, None](), False
     for each in originals:
-        uses |= dict.fromkeys(repeated_uses(each, repeatable, home))
+        uses |= dict.fromkeys(repeated_uses(each, repeatable))
         has_gap |= each.coverage.has_gap or each.coverage.is_unconfirmed
     return answered.Inherited(tuple(uses), has_gap) if uses or (has_gap and asks_review) else None

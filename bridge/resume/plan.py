@@ -146,7 +146,6 @@ class TaskWork:
 
     Args:
         repeatable: the items of ``record.repeatable``.
-        home: see ``as_journalled``.
         may_repeat: the operator has allowed unrecorded work to happen again.
 
     Attributes:
@@ -158,7 +157,6 @@ class TaskWork:
     """
 
     repeatable: Sequence[str] = ()
-    home: str = ""
     may_repeat: bool = False
     places: set[str] = field(default_factory=set)
     written: dict[str, None] = field(default_factory=dict)
@@ -206,7 +204,7 @@ class TaskWork:
     def _apply_use(self, position: int, body: Mapping[str, Any]) -> None:
         verb, name = body.get("use") or ("used", body["address"])
         is_harmless = "repeatable" in body or is_declared(name, self.repeatable)
-        if not is_harmless and as_journalled(verb, name, body.get("rule", ""), self.home) is Admitted.UNRECORDED:
+        if not is_harmless and as_journalled(body.get("rule", "")) is Admitted.UNRECORDED:
             self._uses.append((position, (verb, name)))
             self._used.add((verb, name))
             self.written |= {name: None} if verb in FILE_VERBS else {}

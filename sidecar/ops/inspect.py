@@ -47,7 +47,6 @@ from sidecar.base.util.command_line import (
     paint,
     visible,
 )
-from sidecar.base.util.host import home
 from sidecar.ops.timeline import command_steps, day, file_steps, rows, short_state, timeline
 from sidecar.ops.verify import Stored, Verdict, fold_valid_prefix, read_export, verify
 from sidecar.runtime.agent_state.contexts import reply_key
@@ -511,7 +510,7 @@ def protection_of(
     is_whole = bool(entries) and handoff.tip.seq == len(entries)
     if not is_whole or is_erased(entries) or is_worker_journal(entries):
         return None
-    return Protection.of(handoff, home(), has_late_use=entries[0].at <= last_late_use(handoff, late or {}))
+    return Protection.of(handoff, has_late_use=entries[0].at <= last_late_use(handoff, late or {}))
 
 
 def _forks(reader: JournalReader, handoff: Handoff) -> list[str]:

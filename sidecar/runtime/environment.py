@@ -65,7 +65,7 @@ class Environment:
     def may_move(self, handoff: Handoff) -> bool:
         """Returns whether another agent could take a running task over without repeating any of its work."""
         repeatable = self.config.record.rules().repeatable
-        return self.may_repeat(handoff) and moves_without_repeat(handoff, repeatable, host.home())
+        return self.may_repeat(handoff) and moves_without_repeat(handoff, repeatable)
 
     def doubt_of(self, handoff: Handoff) -> str:
         """Returns why a task needs an operator's word before its next effect, or ""."""
@@ -79,7 +79,7 @@ class Environment:
         if not (config.reviews_unrecorded or handoff.coverage.asks_review):  # the sweep asks for every orphan
             return None
         repeatable = config.record.rules().repeatable
-        return review_before_rerun(handoff, repeatable, host.home(), is_asked=config.reviews_unrecorded)
+        return review_before_rerun(handoff, repeatable, is_asked=config.reviews_unrecorded)
 
 
 class HostClock:

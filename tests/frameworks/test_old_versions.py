@@ -89,7 +89,7 @@ async def test_the_verdict_warns_of_a_store_that_cannot_be_set_back(tmp_path):
                 conversation = Conversation("yes")
                 assert await shop.say(conversation)
                 task = conversation.last["id"]
-                verdict = Protection.of(Handoff.fold(task, await stage.journal(task)), str(tmp_path))
+                verdict = Protection.of(Handoff.fold(task, await stage.journal(task)))
                 assert (verdict.verdict, verdict.uses) == (
                     "protected_except",
                     [("used", "the driver PartialSaver")],

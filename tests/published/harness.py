@@ -158,7 +158,7 @@ class Served:
 
     def protection(self, task_id):
         """Returns a task's verdict as ``show --json`` has it."""
-        return Protection.of(self.handoff(task_id), str(self.home)).as_json()
+        return Protection.of(self.handoff(task_id)).as_json()
 
     def _intents(self, task_id):
         with open_journals(self._store) as reader:

@@ -58,7 +58,7 @@ def unreplayable_uses(calls: CallLedger | None, repeatable: Sequence[str], *, is
     """Returns those of ``unrecorded_uses`` that keep a task's turns from being replayed."""
     rules, found = calls.rules if calls else {}, {}
     for use, may_store in unrecorded_uses(calls, repeatable, is_hooked=is_hooked).items():
-        answer = as_journalled(*use, rules.get(use) or "", home="")
+        answer = as_journalled(rules.get(use, ""))
         if not isinstance(answer, Exempt) or answer.cost:
             found[use] = may_store
     return found

@@ -225,7 +225,7 @@ class CallLedger:
     has_calls: bool = False
     is_copying: bool = False
     has_stores: bool = False
-    rules: dict[tuple[str, str], str | None] = field(default_factory=dict)
+    rules: dict[tuple[str, str], str] = field(default_factory=dict)
     grants: set[str] = field(default_factory=set, kw_only=True)
     coding_agents: set[str] = field(default_factory=set, kw_only=True)
     has_loop: bool = field(default=False, kw_only=True)
@@ -365,7 +365,7 @@ class CallLedger:
             self.used_in_round.add(name)
             self.before_loop.update(() if self.has_loop else [(verb, name)])
             if self.rules.get((verb, name)) != "":  # a later exemption does not undo an unrecorded use
-                self.rules[verb, name] = body.get("rule")
+                self.rules[verb, name] = body.get("rule", "")
 
     def _end(self, step: str, result: Result) -> None:
         is_answer = result.phase == CallPhase.ANSWER

@@ -30,7 +30,6 @@ from sidecar.base.ports import EntryReader, KeyValue, Sealer
 from sidecar.base.records import Json
 from sidecar.base.util.caches import BoundedDict
 from sidecar.base.util.encoding import decoded
-from sidecar.base.util.host import home
 from sidecar.host.agent_side.files import absent
 from sidecar.recorder.recording.bookkeeping import Bookkeeping, RunMarks, as_stored
 from sidecar.recorder.recording.journal import CallJournal, CallRefused, fenced, in_review
@@ -79,7 +78,7 @@ class Resumes:
         """Returns a task's loops and its work."""
         config, loops = self._env.config, TaskLoops(decompress)
         is_decided = config.unrecorded != "auto"  # ``review`` has asked before the run
-        work = TaskWork(config.record.rules().repeatable, self._env.agent_side.home or home(), is_decided)
+        work = TaskWork(config.record.rules().repeatable, is_decided)
         entries = self._as_if_sent(task) if config.has_kills else self._entries(task)
         async for position, kind, body in entries:
             if kind in TERMINAL:

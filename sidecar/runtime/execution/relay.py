@@ -61,7 +61,6 @@ from bridge.run import inputs as on
 from sidecar.base.config import Config
 from sidecar.base.records import Json, KeyRow
 from sidecar.base.util.command_line import visible
-from sidecar.base.util.host import home
 from sidecar.runtime.agent_state.contexts import reply_row
 from sidecar.runtime.agent_state.local_agent import AgentProcess
 from sidecar.runtime.agent_state.task_ids import rows_of_run
@@ -227,7 +226,7 @@ class Relay:
         handoff, coverage = self.journal.handoff, self.journal.handoff.coverage
         if not (coverage.has_gap or coverage.further or handoff.calls):
             return
-        uses = repeated_uses(handoff, config.record.rules().repeatable, home())
+        uses = repeated_uses(handoff, config.record.rules().repeatable)
         trusts_checkpoint = handoff.cut and not (config.has_keeper or config.recording or coverage.asks_review)
         if uses or (coverage.has_gap and not trusts_checkpoint):
             self._notices.warn_of_repeats(handoff.attempts, is_observed=not coverage.has_gap)

@@ -35,7 +35,6 @@ from sidecar.base.errors import OrderRefused, StoreUnavailable
 from sidecar.base.ports import EntryReader
 from sidecar.base.records import Json, TaskOrder
 from sidecar.base.resources import memory
-from sidecar.base.util.host import home
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import StoredHeaders
 from sidecar.runtime.journals.credentials import DIGESTS, HEADERS, ClientCredentials
@@ -131,7 +130,7 @@ class Forks:
         """Returns the entries that make a new task count as a re-run of what others have done unrecorded."""
         config = self._env.config
         asks_review = config.reviews_unrecorded or any(each.coverage.asks_review for each in repeated)
-        record = inheritance(repeated, config.record.rules().repeatable, home(), asks_review=asks_review)
+        record = inheritance(repeated, config.record.rules().repeatable, asks_review=asks_review)
         policy = [Draft(Kind.CALL, write(REVIEW_ENTRY))] * asks_review
         return [] if record is None else [*policy, answered.draft(record)]
 

@@ -115,7 +115,7 @@ class Containment:
                     is_named = name.startswith(("/", DRIVER)) or _address(name)
                     flag = f"--allow {quoted(name)}" if is_named else "--uncontained"
                     raise ConfigError(text, f"if the test may really do that, again and again, give {flag}")
-        if self.warning and any(Protection.of(each.handoff, home()).verdict != PROTECTED for each in cases):
+        if self.warning and any(Protection.of(each.handoff).verdict != PROTECTED for each in cases):
             hint = "if it keeps its files under relative paths, or this machine is disposable, give --allow /"
             raise ConfigError(f"the task is not fully protected, and {self.warning}", hint)
 

@@ -56,7 +56,6 @@ from sidecar.base.errors import ConfigError
 from sidecar.base.system.processes import Process, ProcessError
 from sidecar.base.system.sockets import Ends, with_connection, with_listener
 from sidecar.base.util.command_line import EXIT_INTERRUPTED, EXIT_USAGE, GREEN, RED, counted, visible
-from sidecar.base.util.host import home
 from sidecar.hook.commands.processes import are_alive
 from sidecar.launch.link import LaunchedLink
 from sidecar.main import Sidecar
@@ -325,7 +324,7 @@ def _kill_descendants(pid: int) -> None:
 
 def uses_of(handoff: Handoff, repeatable: Sequence[str]) -> list[Use]:
     """Returns what a task has used that a re-run would use again."""
-    return repeated_uses(handoff, repeatable, home())
+    return repeated_uses(handoff, repeatable)
 
 
 def run(  # noqa: PLR0913
@@ -541,7 +540,7 @@ class _KillTest:
             yield _SQLITE
         if control.results:
             yield "Without a kill, the result is not the recorded one. After a kill, either counts as the same."
-        verdicts = [Protection.of(each.handoff, home()) for each in self.cases]
+        verdicts = [Protection.of(each.handoff) for each in self.cases]
         yield from dict.fromkeys(
             f"The verdict warns: {each}." for verdict in verdicts for each in verdict.warnings
         )

@@ -75,7 +75,7 @@ async def test_its_death_loses_the_run_and_its_steps_are_replayed(bench, scribe,
 
     assert "5 messages\n" in (await bench.results())[0]
     assert (await reasons(bench), scribe.counts()) == (["cli_killed"], (3, 1, 1))
-    assert Protection.of(await bench.end(), "").warnings == []
+    assert Protection.of(await bench.end()).warnings == []
 
 
 @pytest.mark.parametrize("victim", ["cli", pytest.param("agent", marks=matrix)])
@@ -111,7 +111,7 @@ async def test_one_that_has_finished_with_an_effect_of_its_own_is_replayed_whole
     bench.kill_agent()
 
     assert ((await bench.results())[0][1], scribe.counts(), bench.count("own")) == ("4 messages\n", (2, 1, 1), 1)
-    assert "its death needs a review" in str(Protection.of(await bench.end(), "").warnings)
+    assert "its death needs a review" in str(Protection.of(await bench.end()).warnings)
 
 
 @pytest.mark.parametrize(
@@ -221,7 +221,7 @@ async def test_the_commands_of_an_engine_for_all_tasks_are_recorded(bench, scrib
     os.kill(engine, signal.SIGKILL) if victim == "engine" else bench.kill_agent()
 
     assert (await bench.results(), scribe.counts()) == ([["5 messages\n"]], (4, 1, 1))
-    assert "forgets the conversation" in str(Protection.of(await bench.end(), "").warnings)
+    assert "forgets the conversation" in str(Protection.of(await bench.end()).warnings)
 
 
 @matrix
@@ -237,7 +237,7 @@ async def test_an_engines_step_without_a_proven_task_is_in_the_verdict_and_is_no
 
     handoff = await bench.end()
     assert (handoff.state, bench.count("pushes")) == ("review", 1)
-    assert "its task was not known" in str(Protection.of(handoff, "").warnings)
+    assert "its task was not known" in str(Protection.of(handoff).warnings)
 
 
 @matrix

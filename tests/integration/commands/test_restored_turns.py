@@ -35,7 +35,7 @@ async def converse(bench, *first):
         if number == "3":
             bench.kill_agent()
         await bench.results()
-        verdicts.append(Protection.of(await bench.end(), "").verdict)
+        verdicts.append(Protection.of(await bench.end()).verdict)
         with (bench.files / "readme").open("a") as file:
             file.write(number)
     files = ["".join((bench.files / each).read_text().split()) for each in ("notes", "readme")]

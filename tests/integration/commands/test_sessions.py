@@ -13,7 +13,7 @@ def push(bench):
 
 
 async def costs(bench):
-    return " ".join(Protection.of(await bench.end(), "").warnings)
+    return " ".join(Protection.of(await bench.end()).warnings)
 
 
 async def test_an_unobserved_push_is_replayed_without_a_workspace(bench):

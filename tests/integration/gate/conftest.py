@@ -61,7 +61,7 @@ class Gated(Local):
         return ["env", "-C", self.files, f"HOME={self.home}", program, script]
 
     async def protection(self, seen):
-        return Protection.of(Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id)), "")
+        return Protection.of(Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id)))
 
     async def judged(self, code):
         """Runs a task, and returns its verdict with the rules of its uses."""

@@ -30,7 +30,7 @@ async def test_an_agent_without_a_keeper_is_served_and_named_in_the_log_doctor_a
     await sidecar.noted("done")
     task = await wait_for(lambda: seen.task_id)
 
-    verdict = Protection.of(Handoff.fold(task, await stage.journal(task)), "")
+    verdict = Protection.of(Handoff.fold(task, await stage.journal(task)))
     assert (verdict.verdict, verdict.as_json()["attached"]) == ("not_observed", False)
     assert NOT_ATTACHED in verdict.lines[-1]
     assert sidecar.logged(NOT_ATTACHED)

@@ -22,7 +22,7 @@ def lines(shop):
 
 
 async def outlook(shop, task):
-    return Protection.of(await shop.handoff(task), "").recovery
+    return Protection.of(await shop.handoff(task)).recovery
 
 
 @pytest.mark.parametrize("traits", [("no model",), ("jsonl",)], ids=["plain code", "before a loop"])

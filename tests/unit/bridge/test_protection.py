@@ -37,7 +37,7 @@ def used(address, **more):
 
 
 def outside(*use):
-    return Kind.CALL, {"phase": "outside", "call": 0, "use": use}
+    return Kind.CALL, {"phase": "outside", "call": 0, "use": use, "rule": ""}
 
 
 def call(phase, number=0, **more):
@@ -57,17 +57,16 @@ def fold(*entries):
 
 
 def review(*entries, repeatable=(), is_asked=True):
-    return review_before_rerun(fold(*entries), repeatable, HOME, is_asked=is_asked)
+    return review_before_rerun(fold(*entries), repeatable, is_asked=is_asked)
 
 
 HOOKED, REDIS = noted(answered.Hooked()), used("cache:6379")
 SEEN = noted(answered.Unobserved(("10.0.0.1:6379",)))
-HARMLESS = outside(Verb.OWN_SERVER, "a:1"), outside("started", "claude"), outside("wrote", f"{HOME}/.cache/x/y")
-
-
-def test_an_attached_agents_settings_are_judged_by_its_own_home():
-    cache, attached = outside("wrote", "/srv/b/.cache/x/y"), (Kind.BOUND, KNOWN[1] | {"home": "/srv/b"})
-    assert [len(Protection.of(fold(each, cache), HOME).uses) for each in (attached, KNOWN)] == [0, 1]
+HARMLESS = (
+    call("outside", use=[Verb.OWN_SERVER, "a:1"], rule="own-server"),
+    call("outside", use=["started", "claude"], rule="coding-agent"),
+    call("outside", use=["wrote", f"{HOME}/.cache/x/y"], rule="own-cache"),
+)
 
 
 @pytest.mark.parametrize(
@@ -78,7 +77,6 @@ def test_an_attached_agents_settings_are_judged_by_its_own_home():
         ((KNOWN, INTENT, (Kind.CALL, {"phase": "answer", "call": 4})), "protected", False),
         ((FRESH, HOOKED, WATCHED, CLAIMED, KNOWN, *HARMLESS), "protected_except", False),
         ((KNOWN, *HARMLESS, call("mark")), "protected", False),
-        ((KNOWN, call("outside", use=["wrote", f"{HOME}/.x/y"], rule="")), "protected_except", True),
         (
             (KNOWN, *(call("outside", use=["wrote", "/a"], rule=each) for each in ("", "own-cache"))),
             "protected_except",
@@ -92,7 +90,6 @@ def test_an_attached_agents_settings_are_judged_by_its_own_home():
         ((KNOWN, FRESH, *reviewed("open_question"), KNOWN), "protected", False),
         ((KNOWN, REDIS), "protected_except", True),
         ((KNOWN, REDIS, (Kind.STEP, {"state": 1})), "protected_except", True),
-        ((KNOWN, outside("appended to", f"{HOME}/.x/log")), "protected_except", True),
         ((KNOWN, outside("wrote", "/srv/.x/y")), "protected_except", True),
         ((KNOWN, REDIS, *reviewed("unknown_effect")), "protected_except", True),
         ((KNOWN, REDIS, *reviewed(), KNOWN), "protected_except", False),
@@ -107,7 +104,7 @@ def test_an_attached_agents_settings_are_judged_by_its_own_home():
     ],
 )
 def test_the_verdict_and_the_review_follow_from_the_journal(entries, verdict, is_reviewed):
-    assert (Protection.of(fold(*entries), HOME).verdict, bool(review(*entries))) == (verdict, is_reviewed)
+    assert (Protection.of(fold(*entries)).verdict, bool(review(*entries))) == (verdict, is_reviewed)
 
 
 @pytest.mark.parametrize(
@@ -143,10 +140,10 @@ def test_a_format_is_no_call_and_a_newer_one_is_refused():
 
 
 def test_a_fork_inherits_even_what_an_operator_has_allowed_once():
-    record = inheritance([fold(KNOWN, REDIS, *reviewed()), fold(KNOWN)], (), HOME, asks_review=False)
+    record = inheritance([fold(KNOWN, REDIS, *reviewed()), fold(KNOWN)], (), asks_review=False)
     assert review(noted(record))["places"] == ["cache:6379"]
-    assert inheritance([fold(FRESH)], (), HOME, asks_review=False) is None
-    assert review(noted(inheritance([fold(FRESH)], (), HOME, asks_review=True)))["unobserved"]
+    assert inheritance([fold(FRESH)], (), asks_review=False) is None
+    assert review(noted(inheritance([fold(FRESH)], (), asks_review=True)))["unobserved"]
 
 
 @pytest.mark.parametrize(
@@ -163,7 +160,7 @@ def test_a_fork_inherits_even_what_an_operator_has_allowed_once():
     ],
 )
 def test_a_drain_moves_only_work_that_is_recorded_or_has_a_checkpoint(entries, moves):
-    assert moves_without_repeat(fold(*entries), ["declared:1"], HOME) is moves
+    assert moves_without_repeat(fold(*entries), ["declared:1"]) is moves
 
 
 @pytest.mark.parametrize(
@@ -193,11 +190,11 @@ def test_many_causes_of_one_cost_take_one_line():
     [(Kind.INPUT, {"id": "m"}), (Kind.CANCEL, {}), (Kind.BOUND, NAMED[1] | {"hooked": True, "forgotten": {}})],
 )
 def test_a_task_whose_turns_cannot_be_replayed_is_not_called_protected(entry):
-    assert [cost for _, cost in Protection.of(fold(KNOWN, entry), HOME).costs] == [FORGETS]
+    assert [cost for _, cost in Protection.of(fold(KNOWN, entry)).costs] == [FORGETS]
 
 
 def test_a_late_effect_costs_the_conversation():
-    protection = Protection.of(fold(KNOWN), HOME, has_late_use=True)
+    protection = Protection.of(fold(KNOWN), has_late_use=True)
     assert (protection.verdict, [cost for _, cost in protection.costs]) == ("protected_except", [FORGETS])
 
 
@@ -223,14 +220,14 @@ JOBS = outside("wrote", "/srv/jobs.jsonl"), call("books", places=["/srv/jobs.jso
     ],
 )
 def test_the_verdict_says_which_way_a_kill_takes(entries, recovery, outlook):
-    found = Protection.of(fold(KNOWN, *entries), HOME)
+    found = Protection.of(fold(KNOWN, *entries))
     assert found.as_json()["recovery"] == recovery
     assert [line.endswith(outlook) for line in found.ways] == [True]
 
 
 def test_a_run_that_a_plan_has_stopped_leaves_the_verdict_as_it_was():
     stopped = (Kind.ORPHANED, {}), CLAIMED, FRESH, call("resume", review={"reason": "unrecorded"})
-    assert Protection.of(fold(KNOWN, LOOP, REDIS, *stopped), HOME).verdict == "protected_except"
+    assert Protection.of(fold(KNOWN, LOOP, REDIS, *stopped)).verdict == "protected_except"
 
 
 GUARDED = Kind.BOUND, {"fresh": True, "hooked": True, "checked": True, "guarded": True}
@@ -250,7 +247,7 @@ GUARDED = Kind.BOUND, {"fresh": True, "hooked": True, "checked": True, "guarded"
     ],
 )
 def test_by_default_a_use_outside_a_tool_leads_to_a_review(entries, recovery):
-    assert Protection.of(handoff := fold(GUARDED, *entries), HOME).recovery == recovery
+    assert Protection.of(handoff := fold(GUARDED, *entries)).recovery == recovery
     assert handoff.coverage.must_know_uses
 
 
