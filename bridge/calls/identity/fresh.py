@@ -30,7 +30,6 @@ class Fresh(NamedTuple):
     Attributes:
         ids: random ids, by a key for the place that made them. A re-run's generator gets the same id again.
         varying: texts that may differ in a re-run, such as the time.
-        replays_clocks: the hook gives a re-run its clock readings again, so they count in an effect.
         drawn: the run's newest draws.
         secrets: the texts of the secret draws in the call, which are never stored in clear.
         server_ids: the ids in the call that the agent's A2A server has made, with keys like those of ``ids``.
@@ -40,7 +39,6 @@ class Fresh(NamedTuple):
 
     ids: Mapping[str, str] = {}
     varying: Sequence[str] = ()
-    replays_clocks: bool = False
     drawn: Json = {}  # noqa: RUF012 - never changed
     secrets: Sequence[str] = ()
     server_ids: Mapping[str, str] = {}
@@ -60,7 +58,7 @@ class Fresh(NamedTuple):
                 [*filter(_is_long, found.get(name, ()))] for name in ("varying", "secrets", "start_texts")
             )
             return cls(
-                ids, varying, found.get("exact") is True, object_at(found, "drawn"), secrets or (), server_ids,
+                ids, varying, object_at(found, "drawn"), secrets or (), server_ids,
                 (*start_texts,), (*map(datetime.fromisoformat, found.get("start_readings", ())),),
             )  # fmt: skip
         except (ValueError, TypeError, AttributeError, MalformedJson):

@@ -411,10 +411,6 @@ def _without_fresh(call: Call) -> Call:
     return replace(call, masked_key=key_without_fresh(call), other_keys=(call.masked_key,))
 
 
-def _is_exact(call: Call) -> bool:
-    return call.fresh.replays_clocks and bool(call.effect) and call.api not in MODELS
-
-
 def key_without_fresh(call: Call, earlier: Iterable[str] = ()) -> str:
     """Returns a call's key without its fresh values.
 
@@ -428,7 +424,7 @@ def key_without_fresh(call: Call, earlier: Iterable[str] = ()) -> str:
     ids = call.fresh.id_texts() if call.api in MODELS and not call.effect else ()
     parts = [call.address, call.content["headers"], call.content["body"]]
     texts = [*call.fresh.varying, *ids, *earlier]
-    if _is_exact(call):
+    if call.effect and call.api not in MODELS:
         parts[2] = masked_metadata(parts[2], texts) if call.child else parts[2]
         texts = [each for each in texts if re.fullmatch(MASKS["uuid"], each)]  # see ``steps.replaced_ids``
     return _digest(masked(parts, texts))

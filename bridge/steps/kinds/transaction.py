@@ -414,10 +414,6 @@ class Transactions:
         """Returns whether the run must still ask before each statement on a database."""
         return any(each.target == target for each in self._reads.values()) or any(self._unused_writes(target))
 
-    def has_had(self, target: str) -> bool:
-        """Returns whether an earlier run has recorded a transaction on a database."""
-        return target in self._targets
-
     def exported_target(self, target: str, roots: Sequence[str]) -> str:
         """Returns the recorded file for which a test's file stands, or else its own target.
 

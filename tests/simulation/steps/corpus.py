@@ -25,7 +25,7 @@ from tests.simulation.steps.world import JSON, TASK, Command, Journal, World, co
 
 FILE = Path(__file__).with_suffix(".json")
 UUID = "7f2c1a9e-0b5d-4c3a-9e21-5d8f6a4b7c10"
-FRESH = urlsafe_b64encode(json.dumps({"exact": True, "varying": [UUID, "2027-01-03"]}).encode()).decode()
+FRESH = urlsafe_b64encode(json.dumps({"varying": [UUID, "2027-01-03"]}).encode()).decode()
 SECRET = "sk-proj-" + "a1B2c3D4" * 5
 
 

@@ -18,7 +18,7 @@ NO_ORDER = Edit(MACHINE, "or earlier.stalls or earlier.resolved:", "or True:")
 NO_RULE_3 = Edit(MACHINE, "    if history.is_allowed(step.target):", "    if True:")
 NO_RULE_4 = Edit(MACHINE, "if self.history.is_overruled or not facts.policy.sends:", "if True:")
 NO_HIDDEN_TRY = Edit(MACHINE, "request.in_doubt and is_unseen and", "False and")
-MASKED_CLOCKS = Edit("bridge.calls.identity.keys", "return call.fresh.replays_clocks and", "return False and")
+MASKED_CLOCKS = Edit("bridge.calls.identity.keys", "if call.effect and call.api not in MODELS:", "if False:")
 NO_CLOCKS = Edit(
     "bridge.steps.kinds.value", 'each.get("clocks", {}) | each.get("drawn", {})', 'each.get("drawn", {})'
 )

@@ -369,7 +369,7 @@ class Process:
         return "error" if status == 500 else "refused"
 
     def described(self, name, kind, values, members, hung_up):
-        fresh = {"exact": True, "varying": [str(each) for each in values if each >= 10**6], "drawn": self._report}
+        fresh = {"varying": [str(each) for each in values if each >= 10**6], "drawn": self._report}
         tags = [("dhp-run", "token"), ("dhp-fresh", urlsafe_b64encode(json.dumps(fresh).encode()).decode())]
         headers = [JSON, *([] if kind == "untagged" else tags)]
         method, path, body = "POST", f"/{name}", {"name": name, "values": values}

@@ -80,9 +80,6 @@ function noteDriver(name) {
   guarded('a driver', onAdded);
 }
 
-/** Whether this process reports a driver for each run, whatever that run does. */
-const isNoted = (name) => drivers.has(name);
-
 function install() {
   unsupported.onAdded = onAdded;
   wrap(process, 'dlopen', function (original, args) {
@@ -95,4 +92,4 @@ function install() {
   });
 }
 
-module.exports = { adapters, builtin, install, isNoted, noteDriver, noteDrivers, onMessage };
+module.exports = { adapters, builtin, install, noteDriver, noteDrivers, onMessage };

@@ -101,7 +101,7 @@ function header(run, url, body, headers = '', isCall = true) {
   const others = new Set([...run.ids].reverse().filter(([key]) => !inCall.has(key)).map(([, id]) => id));
   const inHeaders = [...others].flatMap((id) => [id, id.replaceAll('-', '')]);
   const varying = [...readings, ...inHeaders.filter((each) => headers.includes(each))];
-  const listed = { ids: {}, varying: [], exact: true, ...drawn };
+  const listed = { ids: {}, varying: [], ...drawn };
   const serverIds = [...run.serverIds].filter(([, id]) => [text, headers].some((each) => each.includes(id.slice(0, 8))));
   if (serverIds.length) listed.server_ids = Object.fromEntries(serverIds);
   let room = (HEADER_BYTES_MAX * 3) / 4 - JSON.stringify(listed).length;

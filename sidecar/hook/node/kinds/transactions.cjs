@@ -14,7 +14,6 @@ const {
   PROCESS, Share, ROWS_BYTES_MAX, announce, channelsOf, databasesOf, entryOf, isFile, parse, report,
 } = require('./databases.cjs');
 const frames = require('../core/frames.cjs');
-const { isNoted } = require('../core/presence.cjs');
 const { note } = require('../core/proxy.cjs');
 const { answersOf, beforeUse } = require('../core/reports.cjs');
 const runs = require('../core/runs.cjs');
@@ -287,8 +286,7 @@ class Link {
     if (opened.has(key)) return opened.get(key);
     const database = { target: this.target, identity: this.#identity };
     const share = new Share(run, token, database);
-    const driver = this.driver.name;
-    let answer = yield share.ask('open', { is_new: this.#isNewTo(run), driver, is_noted: isNoted(driver) });
+    let answer = yield share.ask('open', { is_new: this.#isNewTo(run) });
     [database.identity, this.#hasOpened] = [answer.database, true];
     for (const each of answer.ids ?? []) databasesOf(run).ids.add(each);
     while (answer.query) answer = yield share.ask('checked', { found: yield this.#valueOf(answer.query), facts: answer.facts });

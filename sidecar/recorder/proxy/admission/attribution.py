@@ -79,6 +79,7 @@ class Attribution:
     """Attributes calls to runs.
 
     Attributes:
+        agent, store: the agent whose calls it attributes, and the store of its tasks.
         foreign: the requests whose calls belong to no run.
         functions: by the token of each ``@recorded`` function that is running, the token of the calling run.
     """
@@ -87,22 +88,12 @@ class Attribution:
         self, env: Environment, lease: OwnLease, agent: LocalAgent, store: AttributionStore,
         credentials: ClientCredentials, runs: Runs, traces: TraceReservations,
     ) -> None:  # fmt: skip
-        self._env, self._lease, self._agent, self._store = env, lease, agent, store
+        self._env, self._lease, self.agent, self.store = env, lease, agent, store
         self._credentials, self._runs, self._traces = credentials, runs, traces
         self.foreign = ForeignRequests(env, agent, runs)
         self.functions: dict[str, str] = {}
         self._searching = asyncio.Lock()
         self._searched = self._warned = False
-
-    @property
-    def agent(self) -> LocalAgent:
-        """The agent whose calls it attributes."""
-        return self._agent
-
-    @property
-    def store(self) -> AttributionStore:
-        """The store of that agent's tasks."""
-        return self._store
 
     @contextmanager
     def at_work(
@@ -111,7 +102,7 @@ class Attribution:
         """Counts an open call as a sign of life or of progress (see ``sign_of_work``)."""
         sign = sign_of_work(call, headers) if origin.runs else Sign.NONE
         run = origin.runs[0] if origin.is_certain and sign is Sign.PROGRESS else None
-        with nullcontext() if sign is Sign.NONE else self._agent.activity.call(hung_up):
+        with nullcontext() if sign is Sign.NONE else self.agent.activity.call(hung_up):
             try:
                 if run is not None:
                     run.calls.waited_at = time.monotonic()
@@ -136,7 +127,7 @@ class Attribution:
             StoreError: the runs of an earlier process cannot be looked up.
         """
         token, is_doubtful = token_in(headers)
-        is_sure = bool(token) and not is_doubtful and self._agent.process.is_hooked
+        is_sure = bool(token) and not is_doubtful and self.agent.process.is_hooked
         without_token = partial(self._without_token, call, is_live=is_live)
         if not (token := token or await self._traced(call, headers)):
             return await without_token("", Doubt.NO_TOKEN)
@@ -214,8 +205,8 @@ class Attribution:
         an erasure of the task, and therefore holds nothing else.
         """
         with suppress(StoreError):
-            if await self._store.get_value(REFUSED_KEY + task) is None:
-                await self._store.put_value(REFUSED_KEY + task, str(self._env.clock.wall_ms()))
+            if await self.store.get_value(REFUSED_KEY + task) is None:
+                await self.store.put_value(REFUSED_KEY + task, str(self._env.clock.wall_ms()))
 
     async def candidates(self) -> list[Run | Zombie]:
         """Returns the runs that may be at work at the agent.
@@ -270,7 +261,7 @@ class Attribution:
     async def is_open(self, task: str) -> bool:
         """Returns whether a task may still run. True while the store is down."""
         with suppress(StoreError):
-            row = await self._store.handoff_row(task)
+            row = await self.store.handoff_row(task)
             return row is not None and not row.terminal
         return True
 
@@ -304,7 +295,7 @@ class Attribution:
             return None
         if zombie is None and token in self._runs.closed and any(self._recently_finished()):
             return None
-        if zombie is not None and ((row := await self._store.handoff_row(zombie.task)) is None or row.terminal):
+        if zombie is not None and ((row := await self.store.handoff_row(zombie.task)) is None or row.terminal):
             return None
         return await self.with_token(token)
 
@@ -336,7 +327,7 @@ class Attribution:
         """
         if not is_run_token(token):
             return None
-        runs, process = self._runs, self._agent.process
+        runs, process = self._runs, self.agent.process
         if process.is_inherited and not any(
             token in each for each in (runs.active, runs.zombies, process.stopped)
         ):
@@ -384,7 +375,7 @@ class Attribution:
             pid: the id of the process, or 0 if the hook gives none.
         """
         is_known = pid and self._env.is_supervised
-        admission = await self._agent.workers.admit(token, pid) if is_known else Admission.ALWAYS
+        admission = await self.agent.workers.admit(token, pid) if is_known else Admission.ALWAYS
         await self._note_hooked(token)
         if admission is Admission.REFUSED:
             return {"refused": True, "again": True}
@@ -395,9 +386,9 @@ class Attribution:
         """Commits that the hook watches the process that has received an active run's message, and so all runs."""
         if token not in self._runs.active:
             return
-        self._agent.process.is_hooked = True
+        self.agent.process.is_hooked = True
         journals = [each.journal for each in self._runs.active.values() if each.journal is not None]
-        written = [(each, at) for each in journals if (at := self._agent.unrecorded.note_hooked(each))]
+        written = [(each, at) for each in journals if (at := self.agent.unrecorded.note_hooked(each))]
         with suppress(TimeoutError):  # without the entry, a run counts as not observed
             async with asyncio.timeout(NOTE_COMMIT_S):
                 for journal, position in written:
@@ -405,18 +396,18 @@ class Attribution:
 
     def note_checked(self, *, is_checked: bool) -> None:
         """Notes whether the system check sees the agent's process."""
-        self._agent.process.is_checked = is_checked
+        self.agent.process.is_checked = is_checked
 
     def note_own_write(self, place: str, verb: str, statement: str) -> None:
         """Adds to ``AgentProcess.own_writes``."""
-        process = self._agent.process
+        process = self.agent.process
         for name in (place, *counters({place: statement} if verb == "update" else {})):
             process.own_writes.setdefault(name, set()).add(SETTLED if process.has_own_effect else verb)
 
     def note_passed(self, address: str) -> None:
         """Notes a connection that the proxy passes on unrecorded, for the runs that no hook watches."""
-        if not self._agent.process.is_hooked:
-            self._agent.unrecorded.note_seen([address])
+        if not self.agent.process.is_hooked:
+            self.agent.unrecorded.note_seen([address])
 
     def is_drained(self, token: str) -> bool:
         """Returns whether a drain has left the rest of a run's work to another run."""
@@ -439,8 +430,8 @@ class Attribution:
         if is_late and self._env.config.restores:
             task = self._runs.tasks.get(token)
             with suppress(StoreError):
-                key = LATE_TASK_KEY + task if task else self._agent.late_use_key
-                await self._store.put_value(key, str(self._env.clock.wall_ms()))
+                key = LATE_TASK_KEY + task if task else self.agent.late_use_key
+                await self.store.put_value(key, str(self._env.clock.wall_ms()))
 
     def note_saved_write(self, token: str, path: str) -> None:
         """Warns if a replayed turn writes to the workspace too late to be undone.
@@ -453,7 +444,7 @@ class Attribution:
 
     async def note_refusal(self, token: str) -> None:
         """Notes that a run's call is refused because its task is not owned here."""
-        await save_refusal(self._agent, self._store, token)
+        await save_refusal(self.agent, self.store, token)
 
     def _uncertain(self, runs: list[Run], reason: Doubt) -> Origin:
         self._env.observer.count("calls.unattributed", reason=reason.value)
@@ -485,7 +476,7 @@ class Attribution:
         return [*zombies.values()]
 
     async def _check_zombie(self, zombie: Zombie) -> None:
-        if self._agent.has_outlived(zombie.since_ms):
+        if self.agent.has_outlived(zombie.since_ms):
             self._runs.zombies.pop(zombie.token, None)
             return
         if not zombie.agent_task:
@@ -493,7 +484,7 @@ class Attribution:
             return
         try:
             async with asyncio.timeout(AGENT_TIMEOUT_S):
-                task = await self._agent.link.get(zombie.agent_task, zombie.headers, tenant=zombie.tenant)
+                task = await self.agent.link.get(zombie.agent_task, zombie.headers, tenant=zombie.tenant)
         except TimeoutError:
             return  # the call that waits here may be blocking the agent
         except AgentError:
@@ -508,9 +499,7 @@ class Attribution:
         """Adds the runs that an earlier sidecar process began at this agent, as zombies until it reattaches."""
         runs = self._runs
         # A sidecar without a vote stores no handoffs, and learns of those at work from the voters.
-        rows = {
-            row.task: row for row in (*await self._store.handoffs_at_work(), *await self._store.open_handoffs())
-        }
+        rows = {row.task: row for row in (*await self.store.handoffs_at_work(), *await self.store.open_handoffs())}
         for row in rows.values():
             if row.state in (State.SUSPENDED, State.QUEUED) or any(
                 each.task == row.task for each in runs.active.values()
@@ -518,10 +507,10 @@ class Attribution:
                 continue
             handoff, token, agent_task = Handoff.absent(row.task), "", ""
             with suppress(FormatNewer):  # a newer sidecar's task must not stop this agent's calls
-                async for entry in entries_of(self._store, row.task):
+                async for entry in entries_of(self.store, row.task):
                     handoff.apply(entry, trusted=True)
                     bound = handoff.bound or {}
-                    if entry.kind is Kind.BOUND and bound.get("endpoint") == self._agent.endpoint:
+                    if entry.kind is Kind.BOUND and bound.get("endpoint") == self.agent.endpoint:
                         token, agent_task = token_of_run(row.task, handoff.attempts), bound["task"]
             if agent_task and token not in runs.active and token not in runs.ended:
                 headers = StoredHeaders(self._credentials, handoff).headers()

@@ -50,7 +50,7 @@ class Server:
 
     Attributes:
         is_repeatable: an operator has declared that.
-        is_unrecorded: the task began under a release that did not record Redis, and has used this server.
+        is_unrecorded: the task has used this server only unrecorded, as release 0.6.0 did with ``PUBLISH``.
         run_id: the last one that the server has told, "" if it tells none, or None before the first question.
         writes: the outcomes of the earlier runs' writes, oldest first.
         last_write: the last of their effects that the run can replay.

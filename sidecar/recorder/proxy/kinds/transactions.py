@@ -37,7 +37,6 @@ from math import inf
 from pathlib import Path
 from uuid import uuid4
 
-from bridge.a2a.turns.repeats import DRIVER, unrecorded_uses
 from bridge.advice import COLLIDES
 from bridge.calls.content.answers import operator_answer
 from bridge.calls.identity.fresh import Fresh
@@ -149,18 +148,11 @@ class RunTransactions:
         return self.recorded.exported_target(target, [str(Path.cwd()), host.home()])
 
     async def open(self, request: Json) -> Json:
-        """Answers ``open``, which may have a file's ``restored_ms``, and Node's ``driver`` for it.
+        """Answers ``open``, which may have a file's ``restored_ms``.
 
-        A file that ``is_new`` was made by this run, so nothing in it can be repeated. A task that has used its
-        driver only unrecorded, as under an older release, goes on so. With ``is_noted`` the report is this hook's
-        own, as after a backup, and says nothing about the task's transactions.
+        A file that ``is_new`` was made by this run, so nothing in it can be repeated.
         """
         target, database = request["target"], request["database"]
-        if "driver" in request and self._run.journal is not None:
-            uses = unrecorded_uses(self._journal.ledger, (), is_hooked=True)
-            was_unrecorded = ("used", DRIVER + request["driver"]) in uses and not request.get("is_noted")
-            if was_unrecorded and not self.recorded.has_had(target):
-                return {"passes": True}
         if request["is_new"]:
             self.recorded.give_up_others(target, database)
         await self.check_file(request)

@@ -157,15 +157,15 @@ def test_issued_tokens_name_the_caller_of_their_grant():
     ]
 
 
-def test_a_fresh_time_may_differ_anywhere_and_a_fresh_id_only_in_a_prompt_or_a_header():
-    def at(now, due="10:00:00"):
+def test_a_fresh_time_may_differ_in_a_read_and_a_fresh_id_only_in_a_prompt_or_a_header():
+    def at(now, due="10:00:00", method="GET"):
         body = {"text": f"at {now}, due {due}", "unix": int(now[-2:]) + 10_000, "other": None}
-        return call(f"/pay?at={now}", body, headers=fresh(varying=[now, str(body["unix"])]))
+        return call(f"/pay?at={now}", body, headers=fresh(varying=[now, str(body["unix"])]), method=method)
 
     def with_id(make, value):
         return make(value.replace("-", ""), fresh(ids={"site": value}))
 
-    assert matches(at("10:01"), at("10:02"))
+    assert [matches(at("10:01", method=m), at("10:02", method=m)) for m in ("GET", "POST")] == [True, False]
     assert not matches(at("10:01", "10:01:30"), at("10:02", "10:02:30"))
     assert not matches(at("10:01", "110:01"), at("10:02", "110:02"))
     for make, may_differ in (

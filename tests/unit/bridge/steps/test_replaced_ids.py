@@ -15,7 +15,7 @@ OLD, NEW = str(uuid4()), str(uuid4())
 
 
 def step(cart, name="add", method="POST", body=b"{}", **rules):
-    fresh = {"varying": [cart], "server_ids": {"a2a:task": cart}, "exact": True}
+    fresh = {"varying": [cart], "server_ids": {"a2a:task": cart}}
     headers = {"dhp-fresh": urlsafe_b64encode(json.dumps(fresh).encode()).decode()}
     call = describe("shop", method, f"/{cart}/{name}", headers, body, rules=CallRules(**rules))
     return rules_of(call).describe(call)

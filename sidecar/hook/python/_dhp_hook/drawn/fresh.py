@@ -43,7 +43,7 @@ def header(run: Run, url: str, body: bytes, headers: str = "", *, is_call: bool 
         for form in (each, each.replace("-", ""))
         if form in headers
     ]
-    listed: dict[str, Any] = {"ids": {}, "varying": [], "exact": True, **drawn}
+    listed: dict[str, Any] = {"ids": {}, "varying": [], **drawn}
     server_ids = run.server_ids.copy()
     starts = search.occurring("server_ids", [each[:8] for each in server_ids.values()], text)
     server_ids = {key: each for key, each in server_ids.items() if each[:8] in starts or each[:8] in headers}
