@@ -78,24 +78,20 @@ class LocalPerformer(Performer):
         return StepRequest(call, self, hung_up, content, evidence=evidence, token=token, function=function)
 
     async def load(self, step: OpenStep, recording: Recording) -> Json | None:  # noqa: ARG002
-        """See ``Performer.load``."""
         return {"usage": (0, 0)}
 
     async def replay(self, step: OpenStep) -> None:
-        """See ``Performer.replay``."""
         stored = step.stored
         answer = Answer(content_of(stored), dict(stored["headers"]).get("content-type", ""), stored["status"])
         await self.replay_answer(_shown(answer, step.request.on_answer))
 
     async def forward(self, request: StepRequest, key: str = "", on_status: OnStatus | None = None) -> None:  # noqa: ARG002
-        """See ``Performer.forward``."""
         answer = await self._run_guarded(request)
         if on_status is not None:
             await on_status(answer.status)
         await self.confirm()
 
     async def perform(self, live: LiveStep) -> None:
-        """See ``Performer.perform``."""
         try:
             await self._record(live, await self._run_guarded(live.step.request))
             await self.confirm()

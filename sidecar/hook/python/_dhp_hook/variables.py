@@ -77,7 +77,7 @@ def show_users_values() -> None:
             env._data.pop(key) if own is None else env._data.update({key: os.fsencode(own)})
 
 
-def show_sidecars_values(_module: object = None) -> None:
+def show_sidecars_values() -> None:
     """Undoes ``show_users_values``, for a client that the hook cannot patch but that follows the variables."""
     data = os.environ._data  # type: ignore[attr-defined]
     data.update({name.encode(): os.fsencode(value) for name, value in native.items()})

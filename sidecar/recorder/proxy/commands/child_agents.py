@@ -78,7 +78,6 @@ class ChildSession(CommandSession):
         self._process, self._first_step = watcher.process(start.pid), 0
 
     async def serve(self) -> None:
-        """See ``CommandSession.serve``."""
         try:
             await super().serve()
         finally:
@@ -322,7 +321,6 @@ class InnerSession(CommandSession):
         return bool(self.runner) and not self._answered.is_set()
 
     async def serve(self) -> None:
-        """See ``CommandSession.serve``."""
         self.outer.inner.add(self)
         caller_held.set(None if self.outer.may_serve_others else self.outer.held)
         try:
@@ -335,7 +333,6 @@ class InnerSession(CommandSession):
         return await self.outer.is_worth_finishing() or await super().is_worth_finishing()
 
     async def is_orphaned(self) -> bool:
-        """See ``CommandSession.is_orphaned``."""
         outer = self.outer
         return outer.is_interrupted or (await super().is_orphaned() and not await outer.is_worth_finishing())
 

@@ -444,7 +444,6 @@ class CommandSession(LocalPerformer):
     # --- running ----------------------------------------------------------------------------------------------
 
     def on_sent(self, live: LiveStep, intent: Json) -> None:
-        """See ``Performer.on_sent``."""
         step, live.step.recording = live.step, live.recording
         if not (self._plan.observes or self._plan.traces or step.run.uses.round) and step.journal.ledger:
             intent |= set_up_by(self._start.directory, step.journal.ledger.outside)
@@ -466,7 +465,6 @@ class CommandSession(LocalPerformer):
         )  # fmt: skip
 
     async def run_in_agent(self) -> Answer:
-        """See ``LocalPerformer.run_in_agent``."""
         times = await self._side.ask_or([], leftovers.times_of, self._named) if self._named else []
         if self._is_gone:
             raise UpstreamFailed("the command's stand-in is gone", sent=False)
@@ -500,12 +498,10 @@ class CommandSession(LocalPerformer):
         return Answer(body, command.CONTENT_TYPE, omitted=_TOO_LARGE if is_large else "")
 
     def members_of(self, call: Call, answer: Answer, *, has_secret: bool) -> tuple[Json, Json]:
-        """See ``LocalPerformer.members_of``."""
         public, private = super().members_of(call, answer, has_secret=has_secret)
         return public | ({"left_nothing": True} if self._has_left_nothing else {}), private
 
     async def confirm(self) -> None:
-        """See ``LocalPerformer.confirm``."""
         await self._track_left_out()
         self._frames.send("d")
 
@@ -598,7 +594,6 @@ class CommandSession(LocalPerformer):
     # --- recordings -------------------------------------------------------------------------------------------
 
     def on_matched(self, step: OpenStep, recording: Recording) -> None:
-        """See ``Performer.on_matched``."""
         self._playing.append(spawn(self._play_progress(step.journal, recording)))
 
     async def _play_progress(self, journal: CallJournal, recording: Recording) -> None:
@@ -721,7 +716,6 @@ class CommandSession(LocalPerformer):
                 self._recorder.steps.commands(run).track(call, self._root, left)
 
     async def replay_answer(self, answer: Answer) -> None:
-        """See ``LocalPerformer.replay_answer``."""
         result, output, _ = Result.parse(answer.content)
         self._note_result(result)
         self._frames.send("a", output, **result._asdict(), shown=self._progress.shown)

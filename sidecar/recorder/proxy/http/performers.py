@@ -43,7 +43,6 @@ class HttpPerformer(Performer):
         self._is_of_job = False
 
     async def forward(self, request: StepRequest, key: str = "", on_status: OnStatus | None = None) -> None:
-        """See ``Performer.forward``."""
         sent, reply = self.request, self._reply_to(request)
 
         async def noting(response: Response) -> None:
@@ -57,7 +56,6 @@ class HttpPerformer(Performer):
         await forward(sent, self._send_for(request), noting)
 
     async def refuse(self, refusal: CallRefused) -> None:
-        """See ``Performer.refuse``."""
         retry = "true" if refusal.status == HTTPStatus.SERVICE_UNAVAILABLE else "false"
         headers = [("content-type", "application/json"), ("x-should-retry", retry)]
         await self.reply(Response(refusal.status, headers, single_chunk(write({"error": refusal.error}))))
@@ -89,7 +87,6 @@ class HttpPerformer(Performer):
         return with_aliases(reply, aliases) if step.call.may_be_a2a else reply
 
     async def begin(self, step: OpenStep) -> str:
-        """See ``Performer.begin``."""
         await super().begin(step)
         call, ledger = step.call, step.journal.ledger
         is_known = ledger is not None and bool(ledger.metered_routes) and route_of(call) in ledger.metered_routes
@@ -98,7 +95,6 @@ class HttpPerformer(Performer):
         return await self._check_spend(step)
 
     def annotate(self, step: OpenStep, intent: Json) -> Json:
-        """See ``Performer.annotate``."""
         return super().annotate(step, intent | ({"model": model_of(step.call)} if step.identity.is_capped else {}))
 
     async def _check_spend(self, step: OpenStep) -> str:
@@ -118,7 +114,6 @@ class HttpPerformer(Performer):
     # --- Recordings. ---------------------------------------------------------------------------------------------
 
     async def load(self, step: OpenStep, recording: Recording) -> Json | None:
-        """See ``Performer.load``."""
         stored = step.stored
         if "sealed" in stored and not step.identity.is_paid:
             step.driver.history.note_lost_cookies(step.call.target)
@@ -129,7 +124,6 @@ class HttpPerformer(Performer):
         return {"usage": paid.get("usage", (0, 0))} | ({"meter": paid["meter"]} if "meter" in paid else {})
 
     async def replay(self, step: OpenStep) -> None:
-        """See ``Performer.replay``."""
         call, stored, headers = step.call, step.stored, dict(self.request.headers)
         if stored.get("ends") == Ending.CUT:
             response = replies.partial_response(call, headers, stored, replies.failing_body(stored))
@@ -138,8 +132,6 @@ class HttpPerformer(Performer):
         await self._reply_in(step)(response)
 
     async def stall(self, step: OpenStep, pending: PendingStep) -> None:
-        """See ``Performer.stall``."""
-
         async def silence() -> AsyncIterator[bytes]:
             yield b""
             await pending.verdict(self.request.hung_up)
@@ -165,7 +157,6 @@ class HttpPerformer(Performer):
         return is_attached
 
     def on_sent(self, live: LiveStep, intent: Json) -> None:
-        """See ``Performer.on_sent``."""
         if self._child is not None:
             self._child.begin(intent)
         # A re-run gets the rest of a child's answer from the child's sidecar.
@@ -173,7 +164,6 @@ class HttpPerformer(Performer):
             live.stop_waiting()
 
     async def perform(self, live: LiveStep) -> None:
-        """See ``Performer.perform``."""
         await self._carry_out(live.step, Exchange(self._shared, live, self._child, is_of_job=self._is_of_job))
 
     async def _carry_out(self, step: OpenStep, exchange: Exchange) -> None:
@@ -192,7 +182,6 @@ class ModelPerformer(HttpPerformer):
     _loop: LoopCall
 
     async def begin(self, step: OpenStep) -> str:
-        """See ``Performer.begin``."""
         if _may_order(step):
             step.driver.commands.note_model_call(step.journal)
         if step.is_agents:
@@ -209,7 +198,6 @@ class ModelPerformer(HttpPerformer):
         return overspent
 
     async def load(self, step: OpenStep, recording: Recording) -> Json | None:
-        """See ``Performer.load``."""
         if (members := await super().load(step, recording)) is None:
             return None
         self._loop.note_replay(recording)
@@ -218,7 +206,6 @@ class ModelPerformer(HttpPerformer):
         return members
 
     async def prepare(self, step: OpenStep, verdict: do.Prepare) -> bool:
-        """See ``Performer.prepare``."""
         await super().prepare(step, verdict)
         commands = step.driver.commands
         if verdict.may_send and _may_order(step) and commands.may_be_bypassed and not step.call.parent:
@@ -228,7 +215,6 @@ class ModelPerformer(HttpPerformer):
         return False
 
     def annotate(self, step: OpenStep, intent: Json) -> Json:
-        """See ``Performer.annotate``."""
         call = step.call
         intent = intent | model.start_members(step.driver.history, call)
         names = {"api": call.api, "model": model_of(call)} if step.is_own else {}

@@ -105,7 +105,6 @@ class FunctionCall(LocalPerformer):
         return self.request(replace(call, parent=self._parent), self._token, arguments, self._hung_up)
 
     async def run_in_agent(self) -> Answer:
-        """See ``LocalPerformer.run_in_agent``."""
         if not self._frames.empty():
             raise UpstreamFailed("the function's caller is gone", sent=False)
         token, self._has_run = f"fn{secrets.token_hex(16)}", True
@@ -124,11 +123,9 @@ class FunctionCall(LocalPerformer):
         return Answer(body, OUTCOME, omitted=json.loads(body) if kind == FromAgent.UNSTORABLE else "")
 
     async def confirm(self) -> None:
-        """See ``LocalPerformer.confirm``."""
         self._write(ToAgent.COMMITTED)
 
     async def replay_answer(self, answer: Answer) -> None:
-        """See ``LocalPerformer.replay_answer``."""
         is_own = answer.content_type == OUTCOME
         if not is_own and answer.status != HTTPStatus.OK:
             self._write(ToAgent.REFUSAL, json.dumps(_NO_OUTCOME).encode())

@@ -37,7 +37,6 @@ class MailCall(FunctionCall):
         return request._replace(path=f"/{asked['name']}")
 
     async def run_in_agent(self) -> Answer:
-        """See ``LocalPerformer.run_in_agent``."""
         frame, was_handed_over, self._has_run = b"", False, True
         if self._frames.empty():  # otherwise the caller is gone
             self._write(ToAgent.GO, b"true")

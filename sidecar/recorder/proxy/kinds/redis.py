@@ -270,7 +270,6 @@ class RedisCall(FunctionCall):
         return await super().load(step, recording)
 
     async def replay_answer(self, answer: Answer) -> None:
-        """See ``LocalPerformer.replay_answer``."""
         commands, outcome = self._asked["commands"], json.loads(answer.content)
         if answer.content_type != OUTCOME:
             outcome = {"replies": redis.given_replies(commands, outcome)}
@@ -281,7 +280,6 @@ class RedisCall(FunctionCall):
     # --- Sending. ------------------------------------------------------------------------------------------------
 
     async def run_in_agent(self) -> Answer:
-        """See ``LocalPerformer.run_in_agent``."""
         commands = self._asked["commands"]
         if redis.is_transaction(commands) and await self._has_stale_reads():
             await self._ask([["UNWATCH"]])
@@ -306,7 +304,6 @@ class RedisCall(FunctionCall):
         return Answer(write(outcome | await self._after_write()), OUTCOME)
 
     def members_of(self, call: Call, answer: Answer, *, has_secret: bool) -> tuple[Json, Json]:
-        """See ``LocalPerformer.members_of``."""
         if (step := self._step) is not None and step.env.config.shares_key and self._replies and not has_secret:
             has_secret = step.run.secrets.finds_in(redis.named_values(self._asked["commands"], self._replies))
         return super().members_of(call, answer, has_secret=has_secret)
@@ -341,5 +338,4 @@ class RedisCall(FunctionCall):
         return members | {"db": database, "server": self._server.run_id or "", "keys": keys}
 
     async def confirm(self) -> None:
-        """See ``LocalPerformer.confirm``."""
         self._write(ToAgent.COMMITTED, write(self._substitute))

@@ -126,7 +126,6 @@ class _Call(LocalPerformer):
         await super().forward(request, key, on_status)
 
     async def perform(self, live: LiveStep) -> None:
-        """See ``Performer.perform``."""
         self.live, self.is_effect, watcher = live, bool(live.recording.effect), spawn(self._watch(live))
         try:
             await super().perform(live)
@@ -160,7 +159,6 @@ class _Call(LocalPerformer):
         return self._answer
 
     def members_of(self, call: Call, answer: Answer, *, has_secret: bool) -> tuple[Json, Json]:
-        """See ``LocalPerformer.members_of``."""
         content, headers = answer.content, [("content-type", _JSON)]
         return stored_answer(call, "/", self._headers, headers, content, content, has_secret=has_secret)
 
@@ -169,12 +167,10 @@ class _Call(LocalPerformer):
         self._reply(self._answer, is_replayed=False)
 
     async def replay_answer(self, answer: Answer) -> None:
-        """See ``LocalPerformer.replay_answer``."""
         content = with_ids(self._call.api, (), request_ids(self._call.body), _JSON, answer.content)
         self._reply(answer._replace(content=content), is_replayed=True)
 
     async def refuse(self, refusal: CallRefused) -> None:
-        """See ``Performer.refuse``."""
         self._fail(refusal.error["message"], refusal.error["code"])
 
     def _reply(self, answer: Answer, *, is_replayed: bool) -> None:

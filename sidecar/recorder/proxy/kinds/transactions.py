@@ -512,7 +512,6 @@ class _Commit(LocalPerformer):
         return None if step.use else await super().load(step, recording)
 
     async def run_in_agent(self) -> Answer:
-        """See ``LocalPerformer.run_in_agent``."""
         if self._hung_up.is_set() or self._asked["mode"] == "replayed":
             raise UpstreamFailed("the transaction cannot be committed", sent=False)
         self._has_gone = True
@@ -529,7 +528,6 @@ class _Commit(LocalPerformer):
         """See ``LocalPerformer.confirm``. The last reply, which stays empty, tells the hook."""
 
     async def replay_answer(self, answer: Answer) -> None:
-        """See ``LocalPerformer.replay_answer``."""
         self._answer = {"outcome": object_at(json.loads(answer.content)).get("outcome")}
 
     async def refuse(self, refusal: CallRefused) -> None:
