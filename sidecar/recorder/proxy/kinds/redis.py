@@ -263,8 +263,11 @@ class RedisCall(FunctionCall):
             return None
         if recording.result and (keys := step.driver.redis_keys.get(step.call.target)) is not None:
             run_id, _ = await self._look((), 0)
+            database, writes = self._asked["db"], self._server.writes.items()
+            later = [write for effect, write in writes if effect.call > recording.call and write["db"] == database]
             for command, own_keys in zip(self._asked["commands"], self._keys, strict=True):
-                keys.assume(self._asked["db"], command, own_keys, run_id)
+                if not redis.may_see([command], later):  # otherwise a later write tells how the key was left
+                    keys.assume(database, command, own_keys, run_id)
         if recording is self._server.last_write:
             await self._check_keys(step)
         return await super().load(step, recording)
