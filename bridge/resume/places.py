@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
@@ -37,10 +38,23 @@ class Places:
         """Returns a step's loop and model call, if it has any."""
         return self._loop_of.get(call)
 
-    def has_instructions_of(self, call: int, request: Transcript) -> bool:
-        """Returns whether a request has a recorded call's instructions, apart from numbers, ids and additions."""
-        recorded = self._task.request(self._loop_of[call][1]) if call in self._loop_of else None
-        return recorded is not None and has_words_of(recorded.instructions, request.instructions)
+    def predecessor(self, calls: Sequence[int], request: Transcript) -> int:
+        """Returns the one of some calls from whose instructions a request's were edited, or 0 if that is unclear.
+
+        Each call has words that no other has. The request must keep over half of those for one call, and under
+        half for every other. A call without such words, or without a stored request, cannot be ruled out.
+        """
+        if len(calls) == 1:
+            return calls[0]
+        stored = {call: self._task.request(found[1]) if (found := self.find(call)) else None for call in calls}
+        words = {call: _words_of(recorded) if recorded else set() for call, recorded in stored.items()}
+        counts, kept = Counter(word for own in words.values() for word in own), _words_of(request)
+        margins = {
+            call: sum(1 if word in kept else -1 for word in own if counts[word] == 1)
+            for call, own in words.items()
+        }
+        possible = [call for call, margin in margins.items() if margin >= 0]
+        return possible[0] if len(possible) == 1 and margins[possible[0]] > 0 else 0
 
     def note_given(self, loop: Loop, call: ModelCall) -> None:
         """Notes that the run is given a call's answer, or sends that call again."""
@@ -159,6 +173,10 @@ def differ_in_instructions(paths: Sequence[str], request: Transcript) -> bool:
     items = [f"{request.member}[{index}]" for index in range(request.start)]
     instructions = [f"{body}.{part}" for part in (*PREFIX_MEMBERS, *items)]
     return bool(paths) and all(any(is_within(path, outer) for outer in instructions) for path in paths)
+
+
+def _words_of(request: Transcript) -> set[str]:
+    return {*_VALUE.findall(request.instructions.lower())}
 
 
 def _overlap(first: Loop, second: Loop) -> bool:

@@ -46,6 +46,7 @@ class StepDriver:
         redis_servers: its ``kinds.redis.Server`` for each target.
         redis_keys: for each of those, the keys that earlier runs have written.
         answers: its last model calls, each with a function that returns the answer's type and content so far.
+        replayed: the recordings of the model calls that it was given, by a hash of each request's last round.
         resume: its place in the task's loops.
         books: knows the application's bookkeeping.
     """
@@ -61,6 +62,7 @@ class StepDriver:
         self.redis_servers: dict[str, object] = {}
         self.redis_keys: dict[str, WrittenKeys] = {}
         self.answers = deque[tuple[Recording, Callable[[], tuple[str, bytes]]]](maxlen=ANSWERS_KEPT)
+        self.replayed: dict[int, list[Recording]] = {}
         self._pending: dict[on.Request, PendingStep] = {}
         self._timer: asyncio.TimerHandle | None = None
 

@@ -75,13 +75,17 @@ async def test_drift_keeps_its_review_and_the_review_names_it(local, world, is_d
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("options", [[], ["--no-record-requests"]], ids=["stored", "not stored"])
-async def test_parallel_sub_agents_get_their_own_answers_or_a_review(local, world, options):
+@pytest.mark.parametrize(
+    ("options", "new"),
+    [([], "You are {}. Be brief."), ([], "Answer as {}."), (["--no-record-requests"], "You are {}. Be brief.")],
+    ids=["extended", "rewritten", "not stored"],
+)
+async def test_parallel_sub_agents_get_their_own_answers_or_a_review(local, world, options, new):
     shutil.copy(Path(__file__).with_name("agent.py"), agent := local.stage.directory / "agent.py")
     await local.start([sys.executable, agent], *options)
-    seen = local.send(f"URL = {world.url!r}", HEAD, """
+    seen = local.send(f"URL, NEW = {world.url!r}, {new!r}", HEAD, """
         roles = ["the optimist, who sees chances", "the pessimist, who fears risks"][:: -1 if IS_RESTARTED else 1]
-        answers = {each: ask(system=f"You are {each}." + " Be brief." * IS_RESTARTED) for each in roles}
+        answers = {each: ask(system=(NEW if IS_RESTARTED else "You are {}.").format(each)) for each in roles}
         post(URL + "/pay", sorted(answers.items()))
         hold()
     """)  # fmt: skip
@@ -98,14 +102,16 @@ async def test_parallel_sub_agents_get_their_own_answers_or_a_review(local, worl
 async def test_a_new_sub_agent_does_not_get_the_answer_of_an_old_one(local, world, options):
     await local.start(AGENT, *options)
     seen = local.send(f"URL = {world.url!r}", HEAD, """
-        roles = ["the optimist", *["the lawyer"] * IS_RESTARTED, "the pessimist"]
-        answers = {role: ask(system=f"You are {role}.") for role in roles}
+        def consult(role):
+            return json.loads(ask(system=f"You are {role}."))["id"]
+        result = [consult("the optimist")]
+        others = [ask(f"result {number}") for number in range(5)]
+        result += map(consult, [*["the lawyer"] * IS_RESTARTED, "the pessimist"])
         post(URL + "/pay", {})
         hold()
-        result = [json.loads(answers[role])["id"] for role in roles]
     """)  # fmt: skip
     await local.kill_agent(seen)
-    assert await local.result(seen) == "[1, 4, 2]"
+    assert await local.result(seen) == "[1, 9, 7]"
 
 
 @pytest.mark.matrix

@@ -13,7 +13,7 @@ from bridge.resume.loops import OTHER
 from bridge.resume.places import differ_in_instructions
 from bridge.resume.plan import MEMORY
 from bridge.resume.requests import Match, RunRequests
-from bridge.resume.transcript import TOOL_MEMBERS, Reply, Transcript
+from bridge.resume.transcript import SYSTEM, TOOL_MEMBERS, Reply, Transcript
 from bridge.steps.records import Recording
 from sidecar.base.records import Json
 from sidecar.recorder.proxy.messages import Request, without
@@ -81,7 +81,7 @@ class LoopCall:
     async def take_despite_instructions(self) -> None:
         """Lets a call without a place take the one recording that differs from it only in its instructions.
 
-        If several do, as those of sub-agents with one input, it takes the one whose instructions it has extended.
+        If several do, as when sub-agents share one input, the wording of the instructions decides.
 
         A call without tools may be a side call with another purpose, so it takes the recording only if an effect
         or a question followed that. Otherwise the call is sent and does not count as a miss. Its intent then marks
@@ -92,16 +92,14 @@ class LoopCall:
             return
         if not (unused := await self._with_other_instructions(history.near(step.identity), request)):
             return
-        # Used recordings count too, so that the choice does not depend on the order of parallel calls.
-        given = [recording for recording, _ in step.driver.answers]
-        alike = unused + await self._with_other_instructions(given, request)
-        if not _are_equal(alike):
-            places = self._requests.places
-            alike = [recording for recording in alike if places.has_instructions_of(recording.call, request)]
-        if not _are_equal(alike) or alike[0] not in unused:
+        # Used recordings count too. Otherwise a sub-agent that a deploy has added would take the last unused one.
+        used = await self._with_other_instructions(step.driver.replayed.get(_round_hash(request), []), request)
+        by_request = {recording.masked_key: recording.call for recording in reversed(unused + used)}
+        taken = self._requests.places.predecessor([*by_request.values()], request)
+        if all(recording.call != taken for recording in unused):
             return
-        if request.tools or alike[0].call not in (unsettled := history.unsettled()):
-            history.place(step.identity, alike[0].call)
+        if request.tools or taken not in (unsettled := history.unsettled()):
+            history.place(step.identity, taken)
         else:
             history.outdate(unsettled)
             self.outdated, step.run.has_diverged = unsettled, True
@@ -126,6 +124,7 @@ class LoopCall:
 
             self._resume.marks.note_answer(lambda: reply_in(*read()))
             self._step.driver.answers.append((recording, read))
+            self._step.driver.replayed.setdefault(_round_hash(self._request), []).append(recording)
             self._note_taken(recording)
 
     def _note_taken(self, recording: Recording) -> None:
@@ -174,9 +173,9 @@ class LoopCall:
         return members | {name: True for name, holds in marks.items() if holds}
 
 
-def _are_equal(recordings: list[Recording]) -> bool:
-    """Whether there are recordings, and all have the same request."""
-    return len({recording.masked_key for recording in recordings}) == 1
+def _round_hash(request: Transcript) -> int:
+    """Equal for requests that differ only in their instructions."""
+    return hash(str([item.value for item in request.last_round if item.role != SYSTEM]))
 
 
 def reply_in(content_type: str, content: bytes) -> Reply:
