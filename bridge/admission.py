@@ -364,5 +364,8 @@ def may_act_later(use: Use, answer: Admitted | Exempt) -> bool:
 
 
 def as_journalled(rule: str) -> Admitted | Exempt:
-    """Returns the answer for the ``rule`` in a use's entry. "" or a later release's rule exempts nothing."""
+    """Returns the gate's answer for the rule that a use's entry names.
+
+    An empty name means that the use is unrecorded. An unknown name, from a later release, exempts nothing.
+    """
     return _BY_NAME.get(rule, Admitted.UNRECORDED)

@@ -35,15 +35,16 @@ class DispatchedBody(TypedDict, total=False):
     group: str
     context: str | None  # the context that the client has named
     voters: list[str]
+    # This name hides the builtin in this class, so the later members use ``Sequence``.
     list: int  # the version of the member list from which the voters were chosen
     accepted: Json  # the ``host``, ``boot``, monotonic ``ms`` and journal ``format`` of the sidecar that wrote it
     protocol: str  # the client's version of A2A; a worker's handoff has none
     extensions: Sequence[str]
-    unary: str | bool  # see ``turns.resume.PROBED``
+    unary: str | bool  # the client did not stream; see ``turns.resume.PROBED``
     headers: str  # this and ``digests``: see ``sidecar.runtime.journals.credentials``
     digests: str | Json
     via: Json  # the ``gateway`` that has taken the message, and its ``request``
-    proof: str  # that the caller was authenticated: see ``sidecar.runtime.requirements``
+    proof: str  # shows that the caller was authenticated; see ``sidecar.runtime.requirements``
     sender: Json  # see ``lifecycle.sender``
     parent: Json  # the ``task`` and ``call`` that sent the message, and its ``depth`` in the tree
     fork: Json  # see ``Handoff.fork``
@@ -72,25 +73,26 @@ class BoundBody(TypedDict, total=False):
     task: str  # the agent's own id, as is ``context``
     context: str
     process: str  # the launched process that has the run
-    fresh: bool  # a run begins. Any other entry continues one, or adds facts about it
+    fresh: bool  # a new run begins. Without it, the entry continues a run or adds facts about it
     announces: bool  # an ``answered.Sending`` precedes the run's message
     from_turn: bool  # see ``ShownOutput.begin_at_turn``
     replayed: Json  # a ``shown.ReplayedAnswer``
     marks: bool  # ``answered.Forwarding`` tells which messages were sent
     splices: Json  # see ``bridge.resume.requests``
-    hooked: bool  # this and the next five: see ``Coverage``
-    checked: bool
-    guarded: bool
-    outlives: bool
-    unattached: bool
-    home: str
+    hooked: bool  # the hook watches the run's process
+    checked: bool  # the system check sees that process
+    guarded: bool  # a re-run needs a review before it repeats an unrecorded write
+    outlives: bool  # the agent goes on if its sidecar dies
+    unattached: bool  # the agent should have attached to its sidecar, and has not
+    home: str  # an attached agent's home directory
     loaded: dict[str, str]  # the checksums of what the agent has loaded, by place
-    forgotten: Json  # this and the next three are notices: see ``extension.BOUND_NOTICES``
+    refused: str  # why a worker's last result broke the contract, so that another is due
+    lease: Json  # the terms of a ``work.Lease``
+    # Notices; see ``extension.BOUND_NOTICES``.
+    forgotten: Json
     restored: Json
     files: Json
     unrecorded: Json
-    refused: str  # why a worker's last result broke the contract, so that another is due
-    lease: Json  # the terms of a ``work.Lease``
 
 
 class InputBody(TypedDict, total=False):
@@ -112,7 +114,7 @@ class StepBody(TypedDict, total=False):
 
 
 class SpendBody(TypedDict, total=False):
-    """What a worker has used since its last report. The entry with which it stops working has ``ms`` too."""
+    """A worker's usage since its last report. Other bodies inherit it because a run's last entry has ``ms``."""
 
     usd: float
     steps: int
@@ -136,7 +138,7 @@ class OrphanedBody(SpendBody, total=False):
     detail: str
     by: str
     to: str  # the sidecar that should claim it
-    unsent: bool  # no agent got the newest run, so that is no attempt
+    unsent: bool  # no agent received the newest run, so it does not count as an attempt
     queue: Json  # a ``queue.Place``
 
 
@@ -209,7 +211,8 @@ class TerminalBody(SpendBody, total=False):
     error: Json  # the JSON-RPC error that the client gets instead
     streamed: bool  # the entry only closes a stream of Messages
     elsewhere: Json  # the message has continued this other ``task``, ``after`` this position
-    reason: str  # the sidecar's; for a worker ``worker``, ``operator``, or the exhausted limit of a dead letter
+    reason: str  # why the sidecar ended it. For a worker's handoff: "worker", "operator" or the exhausted limit
+    by: str  # the operator who has ended a worker's handoff
     detail: str
     result: Any  # a worker's
 
@@ -220,8 +223,8 @@ _Body = TypeVar("_Body")
 @overload
 def parse_entry(entry: Entry | Draft) -> Json: ...
 @overload
-def parse_entry(entry: Entry | Draft, _as: type[_Body], /) -> _Body: ...
-def parse_entry(entry: Entry | Draft, _as: object = None) -> Any:
+def parse_entry(entry: Entry | Draft, _body_type: type[_Body], /) -> _Body: ...
+def parse_entry(entry: Entry | Draft, _body_type: object = None) -> Any:
     """Returns an entry's body as this release would write it. A body that was dropped is empty.
 
     A caller that knows the entry's kind also passes the type of its body, for the type checker. Only the parsed

@@ -42,7 +42,7 @@ class Coverage:
         unreviewed: the uses since an operator last allowed a re-run.
         has_unreviewed_gap: there was such a gap since an operator last allowed a re-run.
         was_unattached: a run's agent should have attached to its sidecar, and had not.
-        home: the home directory of the newest attached agent, or "".
+        home: the home directory of the newest attached agent, or "" if none has attached.
         is_checked: the system has checked the hook in a run.
         exemptions: the rule, the verb and the target of each use in an ``exempt`` entry.
         unreplayable: by label, the finished steps that a re-run cannot be given, each with the cause and the cost.

@@ -6,7 +6,8 @@ files are brought to that call's snapshot, if no tool is at work and nothing tha
 
 A snapshot does not show who made a change. An applied change may therefore be that of a local tool which ran in
 parallel, and which is about to make it again, so its path is *unconfirmed*. If the run leaves its recordings with
-an unconfirmed path that has changed again, its files are in doubt.
+an unconfirmed path that has changed again, its files are in doubt. That does not apply to a path that is as the
+recorded run had it at the missed model call, since both runs have then made the same changes.
 
 A model call shows that the tools have ended, unless the task is known to do work beside its model calls. A
 replayed one then corrects what a tool has repeated. Afterwards the path is only *watched*: it may change, but not
@@ -257,9 +258,9 @@ class FileReplay:
         paths = []
         for path, each in sorted(self._unconfirmed.items()):
             node = current.get(path)
-            is_settled = not (each.is_local or self._history.parallel)
-            if missed is not None and is_settled and same(node, missed.get(path)):
-                self._unconfirmed[path] = each._replace(node=node)  # as the recorded run had it at this call
+            may_repeat_later = each.is_local or self._history.parallel
+            if missed is not None and same(node, missed.get(path)) and not may_repeat_later:
+                self._unconfirmed[path] = each._replace(node=node)
                 continue
             is_expected = same(node, each.node) and (
                 missed is None or each.is_watched or same(node, missed.get(path))

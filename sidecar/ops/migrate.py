@@ -19,7 +19,8 @@ from sidecar.store.backends import backend_for, postgres_backend
 def migrate(screen: CommandOutput, config: Config, *, sql: bool, source: str | None) -> int:
     """Runs the command and returns its exit status.
 
-    ``sql`` only prints the SQL that creates a Postgres store. ``source`` is a SQLite store to copy into that one.
+    It creates or upgrades the store in ``config``, and copies the SQLite store ``source`` into it. With ``sql``,
+    it only prints the SQL that creates a Postgres store.
     """
     url = config.store.url
     if sql:

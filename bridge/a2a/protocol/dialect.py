@@ -119,7 +119,8 @@ _VERSION = re.compile(r"(\d{1,4})\.(\d{1,4})(?:\.\d+)?\Z", re.ASCII)
 def effective_version(header: str | None, query: str | None, supported: Collection[str] = (V10, V03)) -> str:
     """Returns a request's protocol version (§3.6): the header, else the query parameter, else 0.3.
 
-    Both are named ``A2A-Version``. The result is a ``major.minor`` in ``supported``; a patch number is ignored.
+    The header and the query parameter are both named ``A2A-Version``.
+    The result is a ``major.minor`` in ``supported``; a patch number is ignored.
 
     Raises:
         A2AFault: VersionNotSupported.

@@ -3,8 +3,8 @@
 A task keeps one public id for its whole life. Agents generate a new id for every run, and some change it between
 turns, so each run has an ``IdMap``. Clients and other agents must never see an id that is valid for one run only.
 
-Objects are rewritten in place and returned, so the caller must be their only user. The cost per event is a few
-dictionary look-ups, whatever its size. Ids inside message text, data parts or metadata are never touched.
+Objects are rewritten in place, so the caller must be their only user. The cost per event is a few dictionary
+look-ups, whatever its size. Ids inside message text, data parts or metadata are never touched.
 """
 
 from __future__ import annotations

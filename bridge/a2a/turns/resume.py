@@ -57,7 +57,9 @@ class Progress:
 
 
 def first_message(request: Json, ids: IdMap, attempt: Attempt) -> Json:
-    """Builds the SendMessage parameters that start a task at an agent, from the client's as journalled.
+    """Builds the SendMessage parameters that start a task at an agent.
+
+    ``request`` has the client's journalled parameters. ``ids`` does not know the agent's task id yet.
 
     Returns:
         Parameters with the agent's context id, and without a task id, a webhook or client-supplied extension keys.

@@ -425,6 +425,7 @@ def key_without_fresh(call: Call, earlier: Iterable[str] = ()) -> str:
     parts = [call.address, call.content["headers"], call.content["body"]]
     texts = [*call.fresh.varying, *ids, *earlier]
     if call.effect and call.api not in MODELS:
+        # The hook gives a re-run the same clock readings, so a different time makes this a different effect.
         parts[2] = masked_metadata(parts[2], texts) if call.child else parts[2]
         texts = [each for each in texts if re.fullmatch(MASKS["uuid"], each)]  # see ``steps.replaced_ids``
     return _digest(masked(parts, texts))

@@ -38,8 +38,9 @@ from sidecar.cluster.transport.framing import (
 # -----------------------------------------------------------------------------------------------------------------
 # Wire formats of the journal protocol: fences, entries, claims, appends and their replies.
 #
-# Structs are encoded as arrays, so a later version may append fields with defaults and stay compatible in both
-# directions. Hashes are sent as 32 raw bytes. Field types and bounds are validated on decoding.
+# Structs are encoded as arrays, and a reader ignores extra fields at the end. So a later version may append some,
+# if it reads this one's messages with defaults for them. Hashes are sent as 32 raw bytes. Field types and bounds
+# are validated on decoding.
 
 
 HASH: Codec[str] = Codec(Digest, bytes.fromhex, bytes.hex)

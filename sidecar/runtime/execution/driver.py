@@ -41,7 +41,8 @@ CHILD_POLL_S = 1.0
 class RunDriver:
     """Runs the machine of one owned handoff.
 
-    ``store`` tells whether a child in this group has ended.
+    ``agent`` carries out the actions that concern the agent, and ``endings`` those that concern the journal.
+    ``facts`` answers the machine's questions. ``store`` tells whether a child in this group has ended.
 
     Attributes:
         on_rest: called when the machine has come to rest and its entries are committed.

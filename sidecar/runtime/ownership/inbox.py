@@ -40,7 +40,8 @@ def needs_no_agent(body: bytes) -> bool:
 async def apply_order(owner: Owner, order: Json, inbox: Sequence[int] = ()) -> None:
     """Carries out an order if it still applies.
 
-    ``runtime.operators.admin`` builds the order, and ``inbox`` has the ids of the rows that carried it.
+    ``order`` is ``{action, by, fence, ...}``, as ``runtime.operators.admin`` builds it. ``inbox`` has the ids of
+    the rows that carried it.
     """
     handoff = owner.journal.handoff
     if not _order_applies(handoff, order):

@@ -90,7 +90,10 @@ class OrphanTracker:
         self._since: dict[tuple[str, bool], float] = {}
 
     def waited_ms(self, row: HandoffRow, now: float) -> int:
-        """Returns how long a handoff has been seen as an orphan, restarting when its release is committed."""
+        """Returns how long a handoff has been seen as an orphan, restarting when its release is committed.
+
+        ``now`` is the monotonic time in seconds.
+        """
         return int(
             (now - self._since.setdefault((row.task, row.released and has_uncommitted_entries(row)), now)) * 1000
         )
@@ -227,7 +230,8 @@ class SituationBuilder:
     ) -> Situation:
         """Returns the situation of a claimable handoff, as seen by this sidecar.
 
-        ``standbys`` could run it, and this sidecar has seen it without a live owner for ``orphaned_ms``.
+        ``standbys`` names the sidecars that could run it. ``orphaned_ms`` is how long this sidecar has seen it
+        without a live owner.
         """
         owned_here = handoff.owner == self._lease.name
         order, given_up, waited_ms = rank(standbys, handoff.task_id), _needs_new_run(entries), orphaned_ms

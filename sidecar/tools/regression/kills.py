@@ -182,7 +182,7 @@ class KillTrial(Trial):
         loops, work = await sidecar.steps.resumes.read(task)
         places = await sidecar.steps.resumes.places(loops, work)
         plan = work.plan(loops, places, (), is_checked=fork.coverage.is_checked)
-        uses = uses_of(fork, sidecar.config.record.rules().repeatable)
+        uses = repeated_uses(fork, sidecar.config.record.rules().repeatable)
         repeated = repeated_by(plan.entry(0) if plan else None, uses)
         self.uses += repeated
         self.skipped += [use for use in uses if use not in repeated and not covers_file(places, use[1])]
@@ -203,7 +203,7 @@ class KillTrial(Trial):
         *earlier, context = (each.context for each in self.cases[: task + 1])
 
         def kill() -> None:
-            self.uses = uses_of(sidecar.ownership.owners[plain.task].journal.handoff, repeatable)
+            self.uses = repeated_uses(sidecar.ownership.owners[plain.task].journal.handoff, repeatable)
             if not (point and point.moment is Moment.CHILD):
                 _kill_descendants(link.side.pid)
             elif child := _child_at(link, comparison.ends):
@@ -322,11 +322,6 @@ def _kill_descendants(pid: int) -> None:
                 time.sleep(0.002)
 
 
-def uses_of(handoff: Handoff, repeatable: Sequence[str]) -> list[Use]:
-    """Returns what a task has used that a re-run would use again."""
-    return repeated_uses(handoff, repeatable)
-
-
 def run(  # noqa: PLR0913
     screen: CommandOutput, config: Config, sources: Sequence[str], timeout_s: float, containment: Containment, *,
     count: int, seed: int,
@@ -382,7 +377,7 @@ class _KillTest:
         """Runs the trials, prints their outcome, and returns the exit code."""
         screen, cases, repeatable = self.screen, self.cases, self.config.record.rules().repeatable
         without_loop = (case for case in cases if not (case.handoff.calls and case.handoff.calls.has_loop))
-        uses = dict.fromkeys(use for each in without_loop for use in uses_of(each.handoff, repeatable))
+        uses = dict.fromkeys(use for each in without_loop for use in repeated_uses(each.handoff, repeatable))
         faults = faults_of(uses, self._language)
         if unknown := faults_of_origins(body for each in cases for body in each.original.calls.values()):
             return self._conclude([*faults, *unknown], "no kill was tried, because a real one needs a review")

@@ -12,6 +12,7 @@ from typing import Final
 
 from bridge.consensus.quorum import Append, Appended, Claim, Refused
 from bridge.consensus.tombstone import Tombstone
+from bridge.entries import claimed_draft
 from bridge.errors import Unsettled
 from bridge.journal import Draft, Entry, Fence, Kind
 from bridge.jsontext import write
@@ -25,7 +26,7 @@ from bridge.review import resolution
 from sidecar.base.errors import BadInput, OrderRefused
 from sidecar.base.records import Json, TaskOrder, TaskView
 from sidecar.worker.handoffs.intents import dispatch_intent
-from sidecar.worker.storage.fences import claim_request, claimed_draft, under_next_fence
+from sidecar.worker.storage.fences import claim_request, under_next_fence
 from sidecar.worker.storage.store import Store
 from sidecar.worker.validation import moment, now_ms
 
@@ -185,7 +186,7 @@ def _refusal(code: str, work: Work, reason: str, hint: str) -> OrderRefused:
 def _write(store: Store, work: Work, kind: Kind, body: Json) -> Json:
     """Claims the handoff from its current owner and appends one entry, atomically."""
     folded = work.handoff
-    drafts = [claimed_draft(folded, folded.owner or OPERATOR, OPERATOR), Draft(kind, write(body))]
+    drafts = [claimed_draft(folded.owner or OPERATOR, folded.attempts, OPERATOR), Draft(kind, write(body))]
     judged, entries = copy(folded), list[Entry]()
 
     def build(fence: Fence) -> tuple[Claim, Append, TaskView | None]:

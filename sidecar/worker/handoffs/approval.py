@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from typing import Any, Final
 
+from bridge.entries import claimed_draft
 from bridge.errors import NotCanonical
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
@@ -26,7 +27,7 @@ from sidecar.base.errors import ApprovalDenied, BadInput, Held, NotNow
 from sidecar.worker import validation
 from sidecar.worker.handoffs.queries import unknown
 from sidecar.worker.ledger import DONE, REVOKED
-from sidecar.worker.storage.fences import claim_and_append, claimed_draft
+from sidecar.worker.storage.fences import claim_and_append
 from sidecar.worker.storage.journal import OwnedHandoff
 from sidecar.worker.storage.store import Store, check_store
 from sidecar.worker.threads import pause
@@ -214,7 +215,7 @@ def _write_answer(store: Store, work: Work, by: str, *, approved: bool, once: st
     review = folded.review or {}
     found = [{**each, "phase": DONE if approved else REVOKED, "result": by} for each in review["effects"]]
     body = {"by": by, "attempt": review["attempt"], "effects": found, **({"request": once} if once else {})}
-    drafts = [claimed_draft(folded, folded.owner, "resolved"), Draft(Kind.RESOLVED, write(body))]
+    drafts = [claimed_draft(folded.owner, folded.attempts, "resolved"), Draft(Kind.RESOLVED, write(body))]
     written = claim_and_append(store.voter, folded, drafts)
     store.catch_up(work)
     return written

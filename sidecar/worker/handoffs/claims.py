@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from bridge.consensus.quorum import Refusal, Refused
+from bridge.entries import claimed_draft
 from bridge.journal import Draft, Fence, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.states import State
@@ -24,7 +25,7 @@ from sidecar.worker.handoffs.context import TaskContext
 from sidecar.worker.handoffs.queries import unknown
 from sidecar.worker.handoffs.remote import RemoteContext
 from sidecar.worker.ledger import AwaitingApproval
-from sidecar.worker.storage.fences import claim_request, claimed_draft
+from sidecar.worker.storage.fences import claim_request
 from sidecar.worker.storage.journal import DEADLINE, Json, OwnedHandoff, ended_error, used_up
 from sidecar.worker.storage.store import Store, check_store
 from sidecar.worker.threads import pause
@@ -216,4 +217,4 @@ def claim_drafts(
         # A resumed run is not a new attempt: none of its work was lost.
         kind, body = Kind.BOUND, {"endpoint": worker_id, "task": "", "context": "", "fresh": not resuming}
         body |= extra_fields or {}
-    return [claimed_draft(work.handoff, worker_id, reason), Draft(kind, write(body))]
+    return [claimed_draft(worker_id, work.handoff.attempts, reason), Draft(kind, write(body))]

@@ -5,18 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from bridge.consensus.quorum import Append, Appended, Claim, Refused
-from bridge.journal import Draft, Fence, Kind, chain
-from bridge.jsontext import write
+from bridge.journal import Draft, Fence, chain
 from bridge.lifecycle.handoff import Handoff
 from sidecar.base.records import TaskView
 from sidecar.worker.storage.journal import row_after
 from sidecar.worker.storage.voter import Voter
 from sidecar.worker.validation import now_ms
-
-
-def claimed_draft(folded: Handoff, owner: str, reason: str) -> Draft:
-    """Returns the ``claimed`` entry with which every claim begins."""
-    return Draft(Kind.CLAIMED, write({"owner": owner, "attempt": folded.attempts, "reason": reason}))
 
 
 def claim_request(folded: Handoff, fence: Fence, drafts: Sequence[Draft]) -> tuple[Claim, Append, TaskView | None]:

@@ -13,7 +13,7 @@ from time import time
 from typing import Final, NamedTuple
 
 from bridge.consensus.lease import Evidence
-from bridge.entries import parse_entry
+from bridge.entries import claimed_draft, parse_entry
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.attempts import PLANNED
@@ -24,7 +24,7 @@ from sidecar.base.ports import StoreMonitor
 from sidecar.base.records import Json
 from sidecar.worker import Store
 from sidecar.worker.handoffs.approval import expire, is_reserved_for_requester
-from sidecar.worker.storage.fences import claim_and_append, claimed_draft
+from sidecar.worker.storage.fences import claim_and_append
 from sidecar.worker.storage.journal import DEADLINE, used_up
 from sidecar.worker.supervisor.starter import WorkerLauncher
 from sidecar.worker.validation import has_passed, now_ms
@@ -192,7 +192,7 @@ def settle_orphan(store: Store, task: str, by: str) -> Finding | None:
     else:
         return _finding(work, ORPHANED, _orphan_reason(store, work))
     # Keep the worker as the recorded owner, not the supervisor that found it dead.
-    claimed = claimed_draft(folded, folded.owner or by, gone or "released")
+    claimed = claimed_draft(folded.owner or by, folded.attempts, gone or "released")
     if not claim_and_append(store.voter, folded, [claimed, draft]):
         return None
     finding = _finding(work, DEAD_LETTER if cap else ORPHANED, details)

@@ -50,7 +50,7 @@ class Server:
 
     Attributes:
         is_repeatable: an operator has declared that.
-        is_unrecorded: the task has used this server only unrecorded, as release 0.6.0 did with ``PUBLISH``.
+        is_unrecorded: earlier runs have used this server only unrecorded, so this run does not record it either.
         run_id: the last one that the server has told, "" if it tells none, or None before the first question.
         writes: the outcomes of the earlier runs' writes, oldest first.
         last_write: the last of their effects that the run can replay.
