@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from bridge.resume.loops import Loop, ModelCall, TaskLoops, has_words_of, is_same_agent
@@ -84,7 +84,7 @@ class Places:
         if (continued := self._continued(request)) is not None:
             loop, last = continued
             later = loop.calls[loop.calls.index(last) + 1 :]
-            call = None if _uses_stale_values(loop, last, request, later) else self._next(later)
+            call = None if self._uses_stale_values(loop, last, request, later) else self._next(later)
         elif (opened := self._opened(request, turn)) is not None:
             call = self._next(opened.calls)
         else:
@@ -120,7 +120,25 @@ class Places:
         skipped = (call.reply for call in loop.calls[: loop.calls.index(last)] if call.call in self._task.skipped)
         given = " ".join(str(tool.arguments) for reply in skipped if reply for tool in reply.calls)
         values = {value for value in _VALUE.findall(given) if len(value) >= _DISTINCT_MIN}
-        return bool(values) and not values.isdisjoint(_lost_values(loop, last, request))
+        return bool(values) and not values.isdisjoint(self._lost_values(loop, last, request))
+
+    def _uses_stale_values(
+        self, loop: Loop, last: ModelCall, request: Transcript, later: Sequence[ModelCall]
+    ) -> bool:
+        """Whether a later tool call uses a value that a tool has returned before, and does not return now."""
+        if not (stale := self._lost_values(loop, last, request) - {*_VALUE.findall(loop.message)}):
+            return False
+        calls = (tool for call in later if call.reply for tool in call.reply.calls)
+        return any(not stale.isdisjoint(_VALUE.findall(str(tool.arguments))) for tool in calls)
+
+    def _lost_values(self, loop: Loop, call: ModelCall, request: Transcript) -> set[str]:
+        """Returns the words that a call's tools have returned before, and do not return now."""
+        names = call.reply.random_ids if call.reply else set()
+        before = [item for item in loop.checkpoint.items if not names.isdisjoint(item.results)]
+        if not before and call is not loop.calls[-1]:  # the API has no such ids, or the client has changed them
+            recorded = self._task.request(loop.calls[loop.calls.index(call) + 1])
+            before = recorded.last_round if recorded else []
+        return _result_values(before) - _result_values(request.last_round)
 
     def _next(self, calls: Sequence[ModelCall]) -> ModelCall | None:
         call = next((call for call in calls if call.call not in self._task.skipped), None)
@@ -207,20 +225,6 @@ def _is_midway(request: Transcript, message: str) -> bool:
     return any(item.results for item in items) and not any(item.quotes(message) for item in items)
 
 
-def _uses_stale_values(loop: Loop, last: ModelCall, request: Transcript, later: Sequence[ModelCall]) -> bool:
-    """Whether a later tool call uses a value that a tool has returned before, and does not return now."""
-    if not (stale := _lost_values(loop, last, request) - {*_VALUE.findall(loop.message)}):
-        return False
-    calls = (tool for call in later if call.reply for tool in call.reply.calls)
-    return any(not stale.isdisjoint(_VALUE.findall(str(tool.arguments))) for tool in calls)
-
-
-def _lost_values(loop: Loop, call: ModelCall, request: Transcript) -> set[str]:
-    """Returns the words that a call's tools have returned before, and do not return now."""
-    names = call.reply.random_ids if call.reply else set()
-    return _result_values(loop.checkpoint.items, names) - _result_values(request.last_round, names)
-
-
-def _result_values(items: Sequence[Item], names: Collection[str]) -> set[str]:
-    results = [item.value for item in items if any(name in names for name in item.results)]
+def _result_values(items: Iterable[Item]) -> set[str]:
+    results = [item.value for item in items if item.results]
     return {*_VALUE.findall(json.dumps(results, ensure_ascii=False, default=str).replace("\\n", " "))}

@@ -96,8 +96,9 @@ def test_stages_take_their_loops_in_order_and_parallel_loops_only_by_their_text(
     )
 
 
-def test_a_later_call_must_not_use_an_id_that_its_tool_no_longer_returns():
-    journal, answers = Journal(), [called("add"), called("mail", cart="cart-1")]
+@pytest.mark.parametrize("call_id", ["", "call_1"], ids=["random", "counted"])
+def test_a_later_call_must_not_use_an_id_that_its_tool_no_longer_returns(call_id):
+    journal, answers = Journal(), [called("add", id_=call_id), called("mail", cart="cart-1")]
     first = journal.ask(body(TEA), answers[0])
     journal.ask(body(TEA, answers[0], result(answers[0], "cart-1 at 10:15")), answers[1])
     requests = journal.requests()
