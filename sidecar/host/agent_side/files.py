@@ -48,7 +48,7 @@ def holding(paths: Sequence[str], marks: Sequence[Sequence[str]], since: float) 
     """
     found = {}
     for path in paths:
-        with suppress(OSError):
+        with suppress(OSError, ValueError):  # the agent may have tried a name that no file can have
             status, found[path] = os.stat(path), False  # noqa: PTH116
             if S_ISREG(status.st_mode) and status.st_mtime >= since - MTIME_SLACK_S:
                 with Path(path).open("rb") as file:
