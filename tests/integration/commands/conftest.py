@@ -169,6 +169,10 @@ class Bench:
             self.stage, "review", "resolve", self.task, *words, "--control-port", self.sidecar.control_port
         )
 
+    async def allow_repeat(self):
+        assert (await self.review())["reason"] == "unrecorded"
+        await self.resolve()
+
     def count(self, name):
         """Returns how many lines a file outside has."""
         return len((self.outside / name).read_text().splitlines()) if (self.outside / name).exists() else 0

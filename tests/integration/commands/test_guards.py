@@ -147,6 +147,7 @@ async def test_the_sidecar_follows_the_agents_links_and_repository_only_with_its
     commit = f"ln -s {secret} link; echo 2 > a; git add a; {git} commit -qm second"
     await bench.send({"model": bench.model}, {"sh": commit, "how": "with_descriptor"}, "hold")
     bench.kill_agent()
+    await bench.allow_repeat()  # a command with a further descriptor is not recorded
 
     await bench.results()
 

@@ -108,6 +108,8 @@ async def test_an_error_of_the_sidecar_fails_the_call_and_is_not_replayed(bench,
 
     shop.fault.unlink()
     bench.kill_agent()
+    if client == "curl":  # commands are not recorded here
+        await bench.allow_repeat()
 
     assert (await bench.results(), len(shop.server.seen)) == (["paid"], 1)
 

@@ -220,13 +220,15 @@ async def test_declarations_name_a_redis_address(local, server, shop, option, co
     task = send(local, server, shop, "declared", "r.incr('n'); note('hold'); result = r.brpop('reply')")
     await wait_for(lambda: "cmd=brpop" in server("CLIENT", "LIST"), SLOW_S)
     await local.kill_agent(task)
+    if option == "--record-except":
+        await local.allow_repeat(task)
     await wait_for(lambda: len(local.noted("hold")) == 2, SLOW_S)
     server("RPUSH", "reply", 7)
     assert (await local.result(task), server("GET", "n")) == ("(b'reply', b'7')", count)
 
 
 async def test_a_task_that_has_used_redis_unrecorded_goes_on_that_way(local, server, shop):
-    """So does a task that began under 0.5.0. Its commands would be new effects before a recorded one."""
+    """Its commands would be new effects before a recorded one."""
     await start(local, "--record-except", f"127.0.0.1:{server.port}")
     task = send(local, server, shop, "old", "result = r.incr('n'); pay(); hold()")
     await local.holding(task)
