@@ -38,7 +38,7 @@ PROTECTED = {
         "local/test_functions.py::test_a_rerun_gets_results_and_exceptions_without_calling_the_functions",
     ],
     "an agent in Java, Go or another language": [
-        "launch/test_unhooked.py::test_a_killed_java_agent_pays_once_or_the_start_says_why_not",
+        "launch/test_unhooked.py::test_a_killed_java_agent_pays_once",
         "proxy/test_every_host.py::test_a_providers_variable_leads_an_agent_in_any_language_to_the_proxy",
     ],
     "the host's disk": [

@@ -169,9 +169,9 @@ class Bench:
             self.stage, "review", "resolve", self.task, *words, "--control-port", self.sidecar.control_port
         )
 
-    async def allow_repeat(self):
+    async def allow_repeat(self, *words):
         assert (await self.review())["reason"] == "unrecorded"
-        await self.resolve()
+        await self.resolve(*words)
 
     def count(self, name):
         """Returns how many lines a file outside has."""

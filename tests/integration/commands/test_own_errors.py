@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from sidecar import hook
 from sidecar.base.net.certs import write_files
-from sidecar.recorder.proxy.outbound import trust
 from tests.integration.commands.conftest import NODE, PYTHON
 from tests.integration.proxy.test_every_host import CompanyProxy, Tool
 from tests.integration.support.origin import origin
@@ -139,7 +139,7 @@ async def test_a_server_that_only_the_client_reaches_is_unrecorded_and_has_not_f
 async def test_an_error_of_the_hook_leaves_the_call_unrecorded(bench, shop, client):
     prelude = "import _dhp_hook.network.trust; _dhp_hook.network.trust.of_context = None"
     if client == "node":
-        module = Path(trust.__file__).parents[2] / "hook/node/kinds/trust.cjs"
+        module = Path(hook.__file__).parent / "node/kinds/trust.cjs"
         prelude = f"import trust from '{module}'; trust.isOwn = null;"
 
     phases = {each["phase"] for each in await shop.pay(client, prelude)}

@@ -21,7 +21,7 @@ urllib.request.urlopen(urllib.request.Request(sys.argv[1], json.dumps(body).enco
 pytestmark = pytest.mark.matrix
 
 
-async def converse(bench, *first):
+async def converse(bench, *first, needs_review=False):
     """Kills the third turn, after a person's edits. Returns the first turn's verdict and the third's notices."""
     (cli := bench.stage.directory / "claude").write_text(CLI)
     for name in ("notes", "readme"):
@@ -34,6 +34,10 @@ async def converse(bench, *first):
         await bench.send(command, step, {"model": bench.model}, *["hold"] * (number == "3"), contextId="one")
         if number == "3":
             bench.kill_agent()
+            if needs_review:
+                await bench.allow_repeat()
+                assert (await bench.review())["reason"] == "stored_session"
+                await bench.resolve("--yes", "--review=2")
         await bench.results()
         verdicts.append(Protection.of(await bench.end()).verdict)
         with (bench.files / "readme").open("a") as file:
@@ -59,7 +63,7 @@ async def test_no_turn_is_added_again_to_a_saved_session(bench):
 async def test_a_turn_is_not_replayed_if_its_cli_has_hooks(bench):
     (bench.files / ".claude").mkdir()
     (bench.files / ".claude/settings.json").write_text('{"hooks": {"Stop": [{"hooks": [{"command": "notify"}]}]}}')
-    verdict, notices = await converse(bench)
+    verdict, notices = await converse(bench, needs_review=True)
 
     assert (verdict, RESTORED in notices) == ("protected_except", False)
 

@@ -54,6 +54,7 @@ async def test_a_rerun_does_not_continue_a_session_that_the_lost_run_has_begun(b
     await bench.start()
     await bench.send(step, "hold")
     bench.kill_agent()
+    await bench.allow_repeat()  # a CLI that calls no model is an unrecorded program
 
     assert [each[1] for each in await bench.results()] == ["step\n"]
 
@@ -65,9 +66,11 @@ async def test_a_rerun_on_a_host_without_the_session_needs_a_review(bench):
     await bench.send(step, "hold")
     file.unlink()
     bench.kill_agent()
+    await bench.allow_repeat()
 
     review = await bench.review()
 
     assert (review["reason"], "is not on this host" in json.dumps(review)) == ("workspace", True)
-    await bench.resolve("--not-done", "workspace")
+    await bench.resolve("--not-done", "workspace", "--review=2")
+    await bench.allow_repeat("--review=3")  # the stopped run has announced the CLI's start too
     await wait_for(file.exists)

@@ -83,7 +83,9 @@ def running(processes):
     for each in processes:
         with suppress(psutil.NoSuchProcess):
             process = psutil.Process(each) if isinstance(each, int) else each
-            found += [process] if process.is_running() and process.status() != psutil.STATUS_ZOMBIE else []
+            # A zombie's other threads keep its sockets open until they have ended too.
+            if process.is_running() and (process.status() != psutil.STATUS_ZOMBIE or process.num_threads() > 1):
+                found.append(process)
     return found
 
 

@@ -109,44 +109,46 @@ def go(go_program, world, monkeypatch):
     return [go_program]
 
 
-async def killed(stage, sidecar, world, texts=("Buy a lamp.",), held=0):
-    """Kills the agent after its payments. Returns the number of payments and of model calls in the end."""
+async def killed(stage, sidecar, world, *, is_recorded):
+    """Kills the agent after its payment. The task completes, or waits for a review if that is not recorded."""
     await stage.ready()
-    first = [asyncio.ensure_future(stage.rpc(sidecar, "SendMessage", message(each), 120)) for each in texts]
-    await wait_for(lambda: len(world.model.held) == (held or len(texts)), 60)
-    for each in sidecar.family():
+    sending = asyncio.ensure_future(stage.rpc(sidecar, "SendMessage", message("Buy a lamp."), 120))
+    await wait_for(lambda: world.model.held and (is_recorded or sidecar.logged("is not recorded")), 60)
+    for process in sidecar.family():
         with suppress(psutil.Error):
-            if each.name() in ("java", "agent"):
-                each.kill()
+            if process.name() in ("java", "agent"):
+                process.kill()
     await wait_for(lambda: sidecar.logged("restarting it"))
     world.model.released.set()
-    states = [each["task"]["status"]["state"] for each in await asyncio.gather(*first)]
-    assert states == ["TASK_STATE_COMPLETED"] * len(texts)
-    return len(world.shop.seen), len(world.model.seen)
+    if is_recorded:
+        assert (await sending)["task"]["status"]["state"] == "TASK_STATE_COMPLETED"
+    else:
+        await wait_for(lambda: sidecar.logged("needs review: unrecorded"), 60)
+        sending.cancel()
+    assert (len(world.shop.seen), len(world.model.seen)) == (1, 2)
 
 
 @matrix
 @pytest.mark.parametrize(
     ("script", "expected"),
     [
-        ("", ((1, 2), [advice.CONCURRENCY, advice.LOOPBACK])),
-        ('"$@"; exit', ((1, 2), [advice.CONCURRENCY, advice.LOOPBACK])),
-        ('JAVA_TOOL_OPTIONS=-Xss1m exec "$@"', ((2, 3), [advice.JVM, advice.CONCURRENCY])),
+        ("", [advice.CONCURRENCY, advice.LOOPBACK]),
+        ('"$@"; exit', [advice.CONCURRENCY, advice.LOOPBACK]),
+        ('JAVA_TOOL_OPTIONS=-Xss1m exec "$@"', [advice.JVM, advice.CONCURRENCY]),
     ],
     ids=["plain", "script", "replaced"],
 )
-async def test_a_killed_java_agent_pays_once_or_the_start_says_why_not(
-    stage, launch, java, world, script, expected
-):
+async def test_a_killed_java_agent_pays_once(stage, launch, java, world, script, expected):
     sidecar = launch([*(["bash", "-c", script, "start"] if script else []), *java, free_port()])
-    assert (await killed(stage, sidecar, world), advised(sidecar)) == expected
+    await killed(stage, sidecar, world, is_recorded=advice.JVM not in expected)
+    assert advised(sidecar) == expected
 
 
 @matrix
 @pytest.mark.parametrize("has_route", [False, True])
-async def test_go_pays_once_at_loopback_only_through_a_route(stage, launch, go, world, has_route):
+async def test_gos_payment_at_loopback_is_replayed_only_through_a_route(stage, launch, go, world, has_route):
     sidecar = launch([*go, free_port()], *(["--record", f"shop={world.shop.url}"] if has_route else []))
-    assert await killed(stage, sidecar, world) == ((1, 2) if has_route else (2, 3))
+    await killed(stage, sidecar, world, is_recorded=has_route)
     assert advised(sidecar) == [advice.CONCURRENCY, advice.LOOPBACK]
 
 

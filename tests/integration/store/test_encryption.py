@@ -150,8 +150,8 @@ async def test_a_process_without_the_key_and_an_older_release_change_nothing(sta
     await succeeds("migrate", "--encrypt-content", "--store", url, "--secret-key-file", key_file)
     (other := stage.directory / "other").write_text(NEW_KEY)
     agent, before = stage.agent("long"), stored(stage)
-    for options, cause in (({}, "no key file"), ({"secret_key_file": other, "encrypt_content": True}, "has only")):
-        sidecar = stage.sidecar(agent, **options)
+    for file, cause in (("", "no key file"), (other, "has only")):
+        sidecar = stage.sidecar(agent, secret_key_file=file, encrypt_content=bool(file))
         await wait_for(lambda sidecar=sidecar: not sidecar.alive)
         assert cause in sidecar.log.read_text()
     for words in (["tasks"], ["migrate"]):
