@@ -111,9 +111,10 @@ async def test_a_file_that_lacks_the_rows_gets_no_replay(tasks, file, change):
         shutil.move(Database(tasks.stage.directory / "new.db").address, file.address)
     tasks.kill()
 
-    effect = await tasks.review(seen)
-    assert file.items == []
-    await tasks.resolve(seen, "--not-done", effect["step"])
+    if change == "replaced":  # a table that start-up code empties is bookkeeping, which is written again
+        effect = await tasks.review(seen)
+        assert file.items == []
+        await tasks.resolve(seen, "--not-done", effect["step"])
     assert (await tasks.result(seen), file.items) == ("1", ["tea"])
 
 
@@ -234,6 +235,8 @@ async def test_what_cannot_be_recorded_passes_and_is_never_repeated_silently(tas
         hold()
     """)  # fmt: skip
     await tasks.kill_agent(copied, large)
+    for seen in (copied, large):
+        await tasks.allow_repeat(seen)
 
     assert "rows could not be recorded" in (await tasks.review(copied))["use"]
     assert (await tasks.result(large), server.items) == (str(sum(range(9001))), [None])

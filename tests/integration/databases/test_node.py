@@ -109,6 +109,8 @@ async def test_state_is_brought_back_and_whatever_is_unsure_needs_a_review(tasks
         await hold();
     """)  # fmt: skip
     await tasks.kill_agent(state, other, cold, last, reading, writing)
+    for seen in (reading, writing):  # cursors are not recorded
+        await tasks.allow_repeat(seen)
 
     assert (await tasks.result(state), await tasks.result(reading)) == ('["tea","ann","1"]', '[{"name":"ann"}]')
     assert [each for each in (await tasks.handoff(reading)).calls.unrecorded if each.startswith("sql:")]
@@ -164,6 +166,7 @@ async def test_a_cursors_write_does_not_run_again_after_a_replayed_truncate(task
         await hold();
     """)  # fmt: skip
     await tasks.kill_agent(seen)
+    await tasks.allow_repeat(seen)
     assert ("TRUNCATE" in (await tasks.review(seen))["use"], len(server.items)) == (True, 1)
 
 

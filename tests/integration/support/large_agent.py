@@ -74,6 +74,8 @@ class LargeAgent:
         elif method == "SendMessage":
             first, _ = self.begin(params["message"])
             await exchange.answer(exchange.frame({"task": first}))
+        elif method == "ListTasks":
+            await exchange.answer(exchange.frame({"tasks": []}))
         elif params["id"] not in self.tasks or method == "CancelTask":
             await exchange.answer(exchange.frame(error=NOT_FOUND))
         elif method == "SubscribeToTask":
