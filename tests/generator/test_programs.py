@@ -81,8 +81,8 @@ async def test_a_repeated_payment_is_found_and_shrunk(tmp_path):
     def program(*words):
         return {"store": "sqlite", "conversations": [{"copies": 1, "tasks": [[*words]]}]}
 
-    unrecorded = Options("node", variables=(("DHP_SIDECAR_RECORD_EXCEPT", "127.0.0.1"),))
-    async with bench_in(tmp_path, unrecorded) as bench:
+    unprotected = (("DHP_SIDECAR_RECORD_EXCEPT", "127.0.0.1"), ("DHP_SIDECAR_UNRECORDED", "rerun"))
+    async with bench_in(tmp_path, Options("node", variables=unprotected)) as bench:
         verdict = await bench.run(program(draw, {"do": "parallel", "words": [pay], "beside": [draw]}))
         assert verdict.faults[0].kind == "repeated effect"
         assert (await bench.shrink(verdict, 1000)).program == program(pay)
