@@ -14,6 +14,7 @@ from bridge.journal import Kind
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import Place, label, lane_of
 from bridge.lifecycle.states import FINAL, State
+from sidecar.runtime.recovery.dequeuer import UNUSED_POLL_S
 from sidecar.runtime.recovery.scanner import SWEEP_OWN_S
 from tests.chaos.written import Journal, write_all
 from tests.integration.support.stage import Stage, wait_for
@@ -161,7 +162,7 @@ async def test_nothing_that_an_owner_has_forgotten_is_stranded(stage: Stage) -> 
     await stage.ready()
     journals = left(agent.url, sessions(stage)[-1])
     await write_all(stage.store, list(journals.values()))
-    await all_end(stage, journals, 3 * SWEEP_OWN_S)
+    await all_end(stage, journals, UNUSED_POLL_S + 3 * SWEEP_OWN_S)
     assert a.alive
 
 
@@ -173,7 +174,7 @@ async def test_nothing_that_came_to_a_gateway_is_stranded(stage: Stage) -> None:
     await stage.ready()
     journals = left(agent.url, sessions(stage)[-1])
     await write_all(stage.store, list(journals.values()))
-    await all_end(stage, journals, 4 * SWEEP_OWN_S)
+    await all_end(stage, journals, UNUSED_POLL_S + 4 * SWEEP_OWN_S)
     assert a.alive
 
 
