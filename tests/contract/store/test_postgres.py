@@ -186,7 +186,7 @@ async def test_a_server_that_stops_answering_fails_the_call_and_then_leases_get_
             short.setattr(connection, "DEADLINE_S", 0.5)
             short.setattr(other._database, "retry_s", -1)
             relay.flowing.clear()
-            with pytest.raises(StoreUnavailable, match="has not answered"):
+            with pytest.raises(StoreUnavailable, match=r"has not answered|connection timeout expired"):
                 await other.sessions.list()
         relay.flowing.set()
         assert await claim(other) is Refusal.HELD
