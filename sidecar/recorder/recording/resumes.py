@@ -101,8 +101,9 @@ class Resumes:
 
     async def loops(self, task: str) -> TaskLoops:
         """Returns a task's loops. An erased task has none."""
-        if task in self._ended and await self._store.entries(task, 0, 1):
-            return self._ended[task]
+        cached = self._ended.get(task)  # other tasks may evict it during the read
+        if cached is not None and await self._store.entries(task, 0, 1):
+            return cached
         return (await self.read(task))[0]
 
     async def entry(self, task: str, position: int) -> Json:
