@@ -13,6 +13,7 @@ import pytest
 from bridge.advice import COLLIDES
 from sidecar.testing.processes import wait_for
 from tests.integration.databases.conftest import Database
+from tests.integration.launch.conftest import Attached
 from tests.integration.local.conftest import AGENT
 from tests.integration.support import commands
 from tests.matrix import both_loops, matrix
@@ -290,3 +291,19 @@ async def test_other_numbers_count_and_a_new_time_selects_no_old_row(tasks, file
     seen = tasks.run(file, TIMED, code)
     await tasks.kill_agent(seen)
     assert (words in str(await tasks.review(seen)), len(file.items)) == (True, 1)
+
+
+async def test_a_database_stays_recorded_when_an_attached_agent_outlives_its_sidecar(tasks, server):
+    stage = tasks.stage
+    tasks.sidecar = Attached(stage, [*AGENT, stage.directory], ["--store", stage.store_url])
+    await stage.ready(tasks.sidecar)
+    await tasks.result(tasks.run(server, ORDER, "order('tea')"))
+    tasks.sidecar.signal(signal.SIGTERM)
+    await tasks.sidecar.exited()
+    await stage.restart(tasks.sidecar)
+
+    looks = "import subprocess; subprocess.run('date')"  # the system check looks before a command
+    seen = tasks.run(server, ORDER, looks, "result = order('jam')", looks, "hold()")
+    await tasks.kill_agent(seen)
+
+    assert (await tasks.result(seen), server.items, len(tasks.noted("start"))) == ("2", ["tea", "jam"], 2)

@@ -380,7 +380,9 @@ class Attribution:
         if admission is Admission.REFUSED:
             return {"refused": True, "again": True}
         strict = {"strict": True} if self.needs_reports(token) else {}
-        return strict | ({"again": True} if admission is Admission.ONCE else {})
+        # An attached agent may outlive this sidecar, and the next one must learn of its process and its databases.
+        is_repeated = admission is Admission.ONCE or self._env.config.attaches
+        return strict | ({"again": True} if is_repeated else {})
 
     async def _note_hooked(self, token: str) -> None:
         """Commits that the hook watches the process that has received an active run's message, and so all runs."""
