@@ -25,7 +25,7 @@ test: $(READY) ## the quick suites: unit tests, the SQLite store and a few real 
 test-ci: $(READY) ## the tests in tests/ci.txt, which CI runs after make test (about twenty minutes)
 	@$(BIN)/python -m tests.suites --ci $(ARGS)
 
-test-all: $(READY) ## all suites, with their matrices (up to two hours); ARGS="hosts chaos" runs only these
+test-all: $(READY) ## all suites, with their matrices (about 100 minutes); ARGS="hosts chaos" runs only these
 	@$(BIN)/python -m tests.suites $(ARGS)
 
 venv: $(READY) ## only the environment, .venv

@@ -98,15 +98,15 @@ SUITES = (
     Suite("architecture", 60, background=True),
     Suite("simulation", 300, background=True),
     Suite("model", 150, background=True),  # skipped without spin or a C compiler
-    Suite("integration", 3500, FOUR),
-    Suite("published", 700, PARALLEL, paired=True),
-    Suite("generator", 700, BY_GROUP),
+    Suite("integration", 2800, FOUR),
+    Suite("published", 900, PARALLEL, paired=True),
+    Suite("generator", 800, BY_GROUP),
     Suite("hosts", 360, PARALLEL),
     Suite("chaos", 330, PARALLEL),
     Suite("package", 220, paired=True),  # this includes installing into a clean environment
     Suite("contract", 150, PARALLEL, marks="not sqlite"),
-    Suite("container", 1400, paired=True),  # skipped where no engine runs
-    Suite("frameworks", 1300, BY_GROUP),
+    Suite("container", 1500, paired=True),  # skipped where no engine runs
+    Suite("frameworks", 800, BY_GROUP),
     Suite("malformed", 50, PARALLEL, paired=True),
     Suite("kubernetes", 110, BY_GROUP),  # skipped where Helm or the API server is missing
     Suite("conformance", 100, BY_FILE),
