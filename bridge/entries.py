@@ -40,7 +40,10 @@ class DispatchedBody(TypedDict, total=False):
     accepted: Json  # the ``host``, ``boot``, monotonic ``ms`` and journal ``format`` of the sidecar that wrote it
     protocol: str  # the client's version of A2A; a worker's handoff has none
     extensions: Sequence[str]
-    unary: str | bool  # the client did not stream; see ``turns.resume.PROBED``
+    unary: str | bool  # the client did not stream. Release 0.6.0 wrote "probed"
+    route: str  # how the client has reached the agent; see ``a2a.protocol.routes.Route``
+    request: Json  # its HTTP request, ``sealed``; see ``sidecar.base.exchange.ClientRequest``
+    follows: str  # the ended journal of the task that the message names
     headers: str  # this and ``digests``: see ``sidecar.runtime.journals.credentials``
     digests: str | Json
     via: Json  # the ``gateway`` that has taken the message, and its ``request``
@@ -72,6 +75,9 @@ class BoundBody(TypedDict, total=False):
     endpoint: str  # the agent's address, or the worker's id
     task: str  # the agent's own id, as is ``context``
     context: str
+    public: str  # the id that clients know, if the agent has named the task
+    has_event_ids: bool  # its clients have seen the agent's own SSE ids, which are no positions in the journal
+    unparsed: bool  # its client has been passed a frame that the journal lacks
     process: str  # the launched process that has the run
     fresh: bool  # a new run begins. Without it, the entry continues a run or adds facts about it
     announces: bool  # an ``answered.Sending`` precedes the run's message
@@ -101,6 +107,7 @@ class InputBody(TypedDict, total=False):
     message: Json
     id: str  # its messageId
     digest: str  # see ``envelope.digest_of_message``
+    unary: bool  # as in ``DispatchedBody``, whose value counts if it is absent
     headers: str  # as in ``DispatchedBody``
 
 
@@ -154,6 +161,7 @@ class CancelBody(TypedDict, total=False):
 
     by: str
     metadata: Json  # of the CancelTaskRequest
+    sent: bool  # the agent has accepted the client's own request
     headers: str  # as in ``DispatchedBody``
 
 

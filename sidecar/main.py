@@ -97,6 +97,7 @@ from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup
 from sidecar.runtime.agent_state.memo import MemoWriter
 from sidecar.runtime.agent_state.runs import Runs
+from sidecar.runtime.agent_state.task_ids import TaskNames
 from sidecar.runtime.agent_state.traces import TraceReservations
 from sidecar.runtime.agent_state.unrecorded import Sample
 from sidecar.runtime.concurrency import BackgroundTasks, read_with_retry
@@ -121,8 +122,8 @@ from sidecar.runtime.recovery.scanner import RecoveryScanner
 from sidecar.runtime.recovery.survivors import Survivors
 from sidecar.runtime.recovery.watchdog import AgentWatchdog
 from sidecar.runtime.requests.access import AccessControl
-from sidecar.runtime.requests.adoption import TaskAdopter
 from sidecar.runtime.requests.bypass import Bypass, StoreHealthCheck
+from sidecar.runtime.requests.forwarding import Forwarder
 from sidecar.runtime.requests.intake import Intake
 from sidecar.runtime.requests.push_configs import TaskPushConfigs
 from sidecar.runtime.requests.reads import TaskQueries
@@ -293,13 +294,14 @@ class Sidecar:
             steps.may_end_turn, OutputSecrets(steps), steps.server_ids, steps.resumes, steps.retries_message
         )
         self.traces = TraceReservations(env, lease, agent, self._store_for_calls, self.runs)
-        lookup = ContextLookup(env, agent, waiting, BindingCache(waiting), self._visible_tasks)
+        self._bindings = BindingCache(waiting)
+        lookup = ContextLookup(env, agent, waiting, self._bindings, self._visible_tasks)
         slots, lane_keys = scheduler.slots, partial(self.keys.derive, "queue lanes")
         slots.on_room = self.sweep_requested.set
         self.backlog = Backlog(env, lease, store, slots, self.credentials, self._check_credentials, lane_keys)
         factory = OwnerFactory(
             env, lease, peers, agent, scheduler, waiting, hub, self.credentials, lookup, self.runs, self.traces,
-            self.sweep_requested, self.backlog,
+            TaskNames(env, peers, store), self.sweep_requested, self.backlog,
         )  # fmt: skip
         self.requirement = GroupRequirement(self.config, store, self._requirement_keys, lambda: lease.group)
         if self.cluster is not None:
@@ -337,21 +339,22 @@ class Sidecar:
         access = self._access = AccessControl(env, link, store, credentials, ownership, self.inquiries)
         self.forks = Forks(env, lease, self.peers, store, credentials, claimer, ownership)
         reading = TaskQueries(env, lease, store, ownership)
-        receivers = TaskPushConfigs(env, agent, store, self.hub, self.push_sender, ownership, reading)
+        receivers = TaskPushConfigs(env, link, store, self.hub, self.push_sender, ownership, reading)
         keys, sweep = partial(self.keys.derive, "equal messages"), self.supervisor.scan_all
         retries = Retries(env, lease, self.peers, store, credentials, ownership, keys, sweep)
         intake = Intake(
-            env, lease, link, store, credentials, claimer, ownership, reading, receivers, access, retries
+            env, lease, agent, store, credentials, claimer, ownership, reading, receivers, access, retries
         )
+        forwarder = Forwarder(agent, store, self.hub, credentials, self._bindings, ownership, reading, access)
         self.tasks = RuntimeTaskService(
             env, lease, self.peers, store, self.hub, credentials,
             ownership=ownership, bypass=self.bypass, reading=reading, receivers=receivers, access=access,
-            intake=intake, adoption=TaskAdopter(env, lease, agent, store, credentials, claimer, ownership),
+            intake=intake, forwarder=forwarder, agent=agent, bindings=self._bindings,
         )  # fmt: skip
 
-    async def _visible_tasks(self, views: Sequence[TaskView], handoff: Handoff) -> list[TaskView]:
+    async def _visible_tasks(self, views: Sequence[TaskView], handoff: Handoff, asks: bool) -> list[TaskView]:
         # Access control reads the owners, whose runs ask it in turn, so it is created after them.
-        return await outlast_outage(self.lease, self._access.related, views, handoff)
+        return await outlast_outage(self.lease, self._access.related, views, handoff, asks)
 
     async def _check_credentials(self, tenant: str, headers: Mapping[str, str]) -> None:
         await self._access.check_credentials(tenant, headers)

@@ -2,7 +2,7 @@
 
 A journal can be created only once, so naming it after the chosen id decides a race for that id. Usually the two
 ids are equal. The journal's is escaped and numbered (``_a:2Fb.try0``) if the chosen one is unfit for paths and
-keys, or if an earlier message with that id did not become a task. Clients always see the id that they chose.
+keys, or if an earlier task or message has had that id. Clients always see the id that they chose.
 """
 
 from __future__ import annotations
@@ -28,6 +28,11 @@ def chosen_id(dispatched: Mapping[str, Any]) -> str:
     return intent["inputs"]["message"].get("taskId") or "" if intent.get("kind") == "a2a.message" else ""
 
 
+def is_reserved(task: str) -> bool:
+    """Returns whether an id has a form that sidecars give to journals."""
+    return bool(_RESERVED.fullmatch(task) or _NUMBERED.fullmatch(task))
+
+
 def journal_id(chosen: str, number: int = 0) -> str:
     """Returns the id of the journal for a chosen id, after ``number`` messages that did not become a task."""
     if not number and _PLAIN.fullmatch(chosen) and not _RESERVED.fullmatch(chosen):
@@ -37,7 +42,7 @@ def journal_id(chosen: str, number: int = 0) -> str:
 
 
 def public_id(journal: str) -> str:
-    """Returns the task id that clients know for a journal's id."""
+    """Returns the task id that clients know for a journal's id, unless its agent has named the task."""
     return unquote(found[1].replace(":", "%")) if (found := _NUMBERED.fullmatch(journal)) else journal
 
 

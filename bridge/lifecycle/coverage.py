@@ -83,6 +83,8 @@ class Coverage:
         self.was_unattached |= "unattached" in body
         self.is_checked |= "checked" in body
         self.home = body.get("home", self.home)
+        if "unparsed" in body:
+            self.unreplayable["a frame of its stream"] = "it is not valid JSON, so only its client has had it"
         (self.obstacles.add if "forgotten" in body else self.obstacles.discard)("it ran without the earlier turns")
         if body.get("fresh"):
             self._note_gap(holds=self.is_unconfirmed)

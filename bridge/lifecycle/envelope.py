@@ -23,6 +23,7 @@ from bridge.lifecycle.chosen_ids import chosen_id, public_id
 INTENT_VERSION = 1
 MESSAGE_KIND = "a2a.message"
 ADOPTED_KIND = "a2a.adopted"
+"""The kind of a task that a release before 0.7.0 has copied from its agent."""
 
 
 class Contract(TypedDict):
@@ -72,16 +73,6 @@ def intent_of_message(params: Mapping[str, Any]) -> Intent:
         params: the SendMessageRequest as received, including fields that this release does not know.
     """
     return _intent(MESSAGE_KIND, _inputs(params))
-
-
-def intent_of_adopted(task: str, message: Mapping[str, Any] | None) -> Intent:
-    """Returns the intent of a task that an agent started before it had a sidecar.
-
-    Args:
-        task: the agent's task id, which remains the public id.
-        message: the client's first message, or None if it is unknown.
-    """
-    return _intent(ADOPTED_KIND, {"taskId": task} if message is None else {"message": {**message, "taskId": task}})
 
 
 def beginning_known(dispatched: DispatchedBody) -> bool:

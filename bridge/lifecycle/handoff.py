@@ -31,6 +31,7 @@ from bridge.jsontext import Json
 from bridge.lifecycle import answered
 from bridge.lifecycle.answered import ForwardStage
 from bridge.lifecycle.attempts import OPERATOR, AttemptPhase, ExemptRuns, Headway
+from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.coverage import Coverage
 from bridge.lifecycle.push import PUSHES, Outbox
 from bridge.lifecycle.queue import Place
@@ -50,7 +51,8 @@ class Handoff:
     """The state that a journal describes, excluding the agent's output.
 
     Attributes:
-        task_id: the public task id, from which the journal's first hash is derived.
+        task_id: the journal's id, from which its first hash is derived.
+        named: the id that the agent has given the task, if clients know it by that; see ``public``.
         handoff_id: hash of the intent; "" before the dispatch.
         tip: fence, position and hash of the last applied entry.
         fence: the owner's fence; any other fence must begin with a ``claimed`` entry.
@@ -91,6 +93,7 @@ class Handoff:
     task_id: str
     tip: Tip
     handoff_id: str = ""
+    named: str = field(default="", kw_only=True)
     dispatched: DispatchedBody = field(default_factory=DispatchedBody)
     state: State = State.ABSENT
     fence: Fence = NO_FENCE
@@ -145,6 +148,11 @@ class Handoff:
         if handoff.cut and handoff.step is None:
             raise BrokenChain(handoff.cut, "the newest checkpoint has no body")
         return handoff
+
+    @property
+    def public(self) -> str:
+        """The task id that clients know."""
+        return self.named or public_id(self.task_id)
 
     @property
     def binding(self) -> Bound:
@@ -307,7 +315,7 @@ def _on_claimed(handoff: Handoff, entry: Entry, body: ClaimedBody) -> None:
 def _bound(handoff: Handoff, entry: Entry, body: BoundBody) -> None:
     handoff.attempts += attempts_delta(entry.kind, body)
     handoff.bound, handoff.due, handoff.called = body, {}, False
-    handoff.is_unsent = "announces" in body
+    handoff.is_unsent, handoff.named = "announces" in body, body.get("public") or handoff.named
     handoff.accepted = handoff.accepted or bool(body.get("task"))
     handoff.coverage.on_bound(body)
     if begins_run(entry.kind, body):

@@ -212,6 +212,7 @@ class Frame(NamedTuple):
         headers: the headers of the agent's response to the client's message. A frame with headers has no event,
             and is a batch of its own.
         final: the agent flagged the status as final, which only A2A 0.3 can tell its clients.
+        journal: the journal that has it, if the agent has answered the message within another task.
     """
 
     seq: int
@@ -220,6 +221,7 @@ class Frame(NamedTuple):
     fence: int = 0
     headers: HeaderPairs = ()
     final: bool = False
+    journal: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,7 +237,8 @@ class SendCall:
         protocol: the client's A2A version; the task keeps that of its first message.
         receiver: the webhook to register, as a change of the task's outbox (``bridge.lifecycle.push``).
         unary: the client called SendMessage, not SendStreamingMessage.
-        journal: the id of the journal to continue; None for the message's ``taskId``. With "", that task is new.
+        journal: the id of the journal to continue; None for the message's ``taskId``. With "", it begins a journal.
+        follows: the journal of the ended task that the message names, if it begins another under that id.
     """
 
     params: Json
@@ -247,6 +250,7 @@ class SendCall:
     receiver: PushBody | None = None
     unary: bool = False
     journal: str | None = None
+    follows: str = ""
 
     @property
     def continues(self) -> str:

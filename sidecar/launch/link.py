@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Mapping
 
 from sidecar.base.config import Config
+from sidecar.base.exchange import Relayed
 from sidecar.base.ports import AgentRun, Probe
 from sidecar.base.records import Json
 from sidecar.host.agent_side import workers
@@ -58,11 +59,12 @@ class LaunchedLink(HttpAgentLink):
         headers: Mapping[str, str] | None = None,
         unary: Json | None = None,
         *,
-        probes: bool = False,
+        relayed: Relayed | None = None,
+        needs_events: bool = False,
     ) -> AgentRun:
         """See ``HttpAgentLink.start``."""
         self.before_message()
-        return await super().start(params, headers, unary, probes=probes)
+        return await super().start(params, headers, unary, relayed=relayed, needs_events=needs_events)
 
     async def attach(self, url: str) -> bool:
         """Calls the agent at this URL from now on, and returns whether it is ready."""

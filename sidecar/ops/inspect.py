@@ -23,7 +23,6 @@ from bridge.forks.copies import possible_forks
 from bridge.forks.retries import RETRY
 from bridge.journal import NO_FENCE, Entry, Tip, tip_of, to_line
 from bridge.jsontext import Json, write
-from bridge.lifecycle.chosen_ids import journal_id
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import Outbox, Receiver
@@ -50,6 +49,7 @@ from sidecar.base.util.command_line import (
 from sidecar.ops.timeline import command_steps, day, file_steps, rows, short_state, timeline
 from sidecar.ops.verify import Stored, Verdict, fold_valid_prefix, read_export, verify
 from sidecar.runtime.agent_state.contexts import reply_key
+from sidecar.runtime.agent_state.task_ids import journal_of
 
 # -----------------------------------------------------------------------------------------------------------------
 # Listing, display, verification and export of journals.
@@ -129,6 +129,10 @@ class JournalReader:
             if len(page) < _PAGE or page[-1] > prefix + chr(0x10FFFF):
                 return found
             after = page[-1]
+
+    def journal_of(self, task: str) -> str:
+        """Returns the journal that shows a task under this public id, or else the id."""
+        return self._runner.run(journal_of(self._reads, task))
 
     def first_entry(self, task: str) -> Entry | None:
         """Returns a journal's first entry, or None if it has none that can be read."""
@@ -271,8 +275,8 @@ def resolve(reader: JournalReader, prefix: str) -> str:
     Raises:
         NoSuchTask: the prefix is too short, or matches no task or several.
     """
-    if tries := reader.find(journal_id(prefix, 1).removesuffix("1")):  # of an id that a client chose
-        return max(tries, key=lambda each: (len(each), each))
+    if (journal := reader.journal_of(prefix)) != prefix:
+        return journal
     found = reader.find(prefix) or _find_as_printed(reader, prefix)
     if prefix in found:
         return prefix

@@ -6,23 +6,27 @@ Each client operation is one method, which delegates to the responsible part of 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from bridge.a2a.protocol.dialect import CANCELED, INTERRUPTED, TERMINAL_STATES
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.lifecycle.states import FINAL
 from sidecar.base.errors import StoreError
+from sidecar.base.exchange import Relayed, ResponseTap
 from sidecar.base.failpoints import reach
 from sidecar.base.records import AcceptedMessage, Caller, Json, ListPage, ListQuery, SendCall, Use
 from sidecar.base.resources import memory
+from sidecar.runtime.agent_state.local_agent import LocalAgent
+from sidecar.runtime.agent_state.task_ids import is_named_for_another, journal_of
 from sidecar.runtime.environment import Environment
+from sidecar.runtime.journals.bindings import BindingCache
 from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.journals.notices import retryable, task_ended_error
 from sidecar.runtime.journals.streams import StreamHub
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.requests.access import NOBODY, AccessControl
-from sidecar.runtime.requests.adoption import TaskAdopter
 from sidecar.runtime.requests.bypass import Bypass, UnjournalledTaskService
+from sidecar.runtime.requests.forwarding import Forwarder
 from sidecar.runtime.requests.intake import Intake
 from sidecar.runtime.requests.listing import TaskLister, page_cost
 from sidecar.runtime.requests.push_configs import TaskPushConfigs
@@ -39,18 +43,20 @@ class RuntimeTaskService:
 
     Attributes:
         receivers: the tasks' webhook configurations.
+        run_ids: see ``LocalAgent``.
     """
 
     def __init__(  # noqa: PLR0913
         self, env: Environment, lease: OwnLease, peers: PeerDirectory, store: RequestStore, hub: StreamHub,
         credentials: ClientCredentials, *, ownership: OwnerRegistry, bypass: Bypass, reading: TaskQueries,
-        receivers: TaskPushConfigs, access: AccessControl, intake: Intake, adoption: TaskAdopter,
+        receivers: TaskPushConfigs, access: AccessControl, intake: Intake, forwarder: Forwarder,
+        agent: LocalAgent, bindings: BindingCache,
     ) -> None:  # fmt: skip
         self._env, self._lease, self._peers = env, lease, peers
         self._store, self._hub, self._credentials = store, hub, credentials
         self._ownership, self._bypass, self._queries, self.receivers = ownership, bypass, reading, receivers
-        self._access, self._intake, self._adoption = access, intake, adoption
-        self.resolve = intake.child_task
+        self._access, self._intake, self._forwarder = access, intake, forwarder
+        self._bindings, self.run_ids = bindings, agent.run_ids
         self.tail = hub.tail
         self.get = reading.get
         self.holder = reading.holder
@@ -73,15 +79,59 @@ class RuntimeTaskService:
             self._intake.retries.note_read(task_id)
         return allowed
 
-    async def passes(self, task_id: str | None) -> bool:
-        """Returns whether a request for this task (None: a new task) bypasses the journal."""
-        return await self._bypass.passes(task_id)
+    async def locate(self, task_id: str, caller: Caller) -> str:
+        """See ``TaskQueries.locate``. A parent may name its child by an alias."""
+        return await self._queries.locate(await self._intake.child_task(task_id, caller), caller)
 
-    def bypassing(self, caller: Caller, headers: Mapping[str, str]) -> UnjournalledTaskService:
-        """Returns the same operations for one request that bypasses the journal."""
+    async def takes_cursor(self, task_id: str) -> bool:
+        """Returns whether a client's ``Last-Event-ID`` for this task is a position in its journal."""
+        return not (await self._bindings.of(task_id, ended=False)).has_event_ids
+
+    async def names_foreign_task(self, words: Iterable[str], caller: Caller) -> bool:
+        """Returns whether one of the words is the id of another caller's task, even of a purged one."""
+        for word in words:
+            view = await self._store.view(await journal_of(self._store, word))
+            if (
+                view.principal != caller.principal
+                if view
+                else await is_named_for_another(self._store, word, caller)
+            ):
+                return True
+        return False
+
+    async def forward_get(
+        self, task_id: str, public: str, caller: Caller, headers: Mapping[str, str], own: Relayed
+    ) -> bool:
+        """See ``Forwarder.get``."""
+        if is_shown := await self._forwarder.get(task_id, public, caller, headers, own):
+            self._intake.retries.note_read(task_id)
+        return is_shown
+
+    async def forward_list(
+        self, query: ListQuery, caller: Caller, headers: Mapping[str, str], own: Relayed
+    ) -> bool:
+        """See ``Forwarder.list``."""
+        return await self._store.once_started(lambda: self._forwarder.list(query, caller, headers, own))
+
+    async def forward_cancel(
+        self, task_id: str, params: Json, caller: Caller, headers: Mapping[str, str], own: Relayed
+    ) -> bool:
+        """See ``Forwarder.cancel``."""
+        body = self._cancel_body(caller, params, headers)
+        return await self._forwarder.cancel(task_id, params["id"], caller, headers, own, body)
+
+    def note_bypass(self) -> None:
+        """Counts a message that bypasses the journal."""
+        self._env.observer.count("bypassed")
+
+    async def bypassing(self, caller: Caller, headers: Mapping[str, str]) -> UnjournalledTaskService | None:
+        """Returns the same operations for one request about a task without a journal; None at a gateway."""
+        if self._env.config.gateway:  # bad credentials must get the same answer as for a task that exists
+            await self._access.check_credentials(caller.tenant, headers)
+            return None
         return self._bypass.service(self.receivers, caller, headers)
 
-    async def send(self, call: SendCall) -> AcceptedMessage:
+    async def send(self, call: SendCall, tap: ResponseTap | None = None) -> AcceptedMessage:
         """Journals a message and starts its work. During a drain, another sidecar runs it."""
         if self._lease.is_stopping and not await self._peers.others_ready():
             text = "This sidecar is shutting down: send the message again to another sidecar."
@@ -92,7 +142,10 @@ class RuntimeTaskService:
             else:
                 await self._store.wait_started()
             await self._ownership.requirement.check()  # a cluster may have been reached only now
-            sent = await self._intake.send(await self.receivers.extract_config(call))
+            without_webhook = await self.receivers.extract_config(call)
+            if tap is not None and without_webhook.receiver is not None:
+                tap.request = None  # it has the webhook, to which the agent would post too
+            sent = await self._intake.send(without_webhook, tap)
         except StoreError as error:
             self._bypass.on_write_failure(error)
             raise
@@ -148,11 +201,7 @@ class RuntimeTaskService:
         if view.task_state in TERMINAL_STATES:
             raise _not_cancelable(task_id, view.task_state)
         await self._in_reach(task_id)
-        body = {
-            "by": caller.principal,
-            "metadata": params.get("metadata") or {},
-            **self._credentials.headers_to_store(headers),
-        }
+        body = self._cancel_body(caller, params, headers)
         accepted = await self._access.cancel_at_agent(task_id, headers, params.get("metadata"))
         try:
             ended = await self._ownership.cancel(task_id, body)
@@ -167,13 +216,9 @@ class RuntimeTaskService:
             raise _not_cancelable(task_id, state)
         return task
 
-    async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:
-        """Adopts a task that only the agent knows; see ``TaskAdopter.adopt``."""
-        if self._bypass.creator(caller, task_id) not in (None, caller.principal):
-            return False
-        if self._env.config.gateway:  # bad credentials must get the same answer as for a task that exists
-            await self._access.check_credentials(caller.tenant, headers)
-        return await self._store.once_started(lambda: self._adoption.adopt(task_id, caller, headers))
+    def _cancel_body(self, caller: Caller, params: Json, headers: Mapping[str, str]) -> Json:
+        stored = self._credentials.headers_to_store(headers)
+        return {"by": caller.principal, "metadata": params.get("metadata") or {}, **stored}
 
     async def _in_reach(self, task_id: str) -> None:
         store = self._store

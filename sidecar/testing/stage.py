@@ -204,7 +204,7 @@ class Stage:
 
     async def journal(self, task_id: str) -> list[Entry]:
         """Returns a task's committed entries, read from the database file."""
-        return await self._read(lambda reader: list(reader.entries(task_id)))
+        return await self._read(lambda reader: list(reader.entries(reader.journal_of(task_id))))
 
     async def kinds(self, task_id: str) -> list[str]:
         """Returns the kinds of a task's journal entries."""

@@ -24,11 +24,12 @@ from bridge.a2a.cards.labels import GRPC
 from bridge.a2a.cards.source import default_group
 from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, INTERRUPTED, V10
 from bridge.a2a.protocol.interfaces import interfaces
+from bridge.a2a.protocol.routes import ROUTE, Route
 from bridge.jsontext import object_at
 from bridge.protection import HOW_TO_ATTACH, NOT_ATTACHED
 from sidecar.base.config import Config
 from sidecar.base.config.options import is_loopback
-from sidecar.base.errors import AgentError, AgentRefuses, ConfigError
+from sidecar.base.errors import AgentError, ConfigError
 from sidecar.base.ports import EndKind, RunEnd
 from sidecar.base.records import Json
 from sidecar.base.util.command_line import counted, visible
@@ -39,11 +40,12 @@ from sidecar.ops.orders import PRODUCTION
 from sidecar.ops.production import SAME_USER
 from sidecar.ops.timeline import short_state
 from sidecar.relay.agent import AgentSettings, HttpAgentLink
-from sidecar.relay.agent.address import AgentAddress, UnusableCard, loopback_port, request_target, without_queries
-from sidecar.relay.agent.endpoint import Endpoint, ProbeGrade, Survey
-from sidecar.relay.agent.responses import CONNECTION_REFUSED
+from sidecar.relay.agent.address import AgentAddress, UnusableCard, loopback_port, without_queries
+from sidecar.relay.agent.endpoint import Endpoint
+from sidecar.relay.agent.responses import CONNECTION_REFUSED, NO_SUCH_TASK_TEXT, is_unrecognised
 
 START_WAIT_S, REPLY_WAIT_S = 20.0, 120.0
+_METHOD_NOT_FOUND = -32601
 _RETRY_S = 0.2
 _STARTING = re.compile(rf"{CONNECTION_REFUSED}|does not answer|Disconnected|reset by peer|answers 50[23]")
 """The failures of an agent that is still starting, also behind a pre-forking server or a proxy."""
@@ -184,19 +186,28 @@ class _Doctor:
             report.fact("agent", self._address.card_origin + self._address.prefix)
             self._no_card()
             return report
-        survey = None if chosen.view.interface.binding == GRPC else await chosen.examine(self._headers, keep=True)
+        failure = await self._probe()
         sent = None if message is None else await self._send(message, wait_s)
-        failure = await self._probe_grpc() if survey is None else None if survey.conclusive else survey.best.end
-        answers = sent is not None or (failure is None if survey is None else survey.conclusive)
-        self._describe(chosen, survey, failure, answers=answers)
+        other = await self._other_interface(chosen) if is_unrecognised(failure) and sent is None else None
+        lacks_reads = other is None and failure is not None and failure.error_code == _METHOD_NOT_FOUND
+        answers = sent is not None or failure is None or lacks_reads
+        self._describe(chosen, failure, answers=answers)
         authenticates = self._config.auth.by_sidecar or bool(self._config.tls.client_ca_file)
         if authenticates and await asyncio.to_thread(runs_as_this_user, loopback_port(self._config.agent.url)):
             report.warning(SAME_USER.text, SAME_USER.fix)
         if sent is not None:
             report.fact("message", sent)
-        if answers:
-            self._check_labels(chosen, survey)
-        else:
+        if other is not None:
+            report.warning(
+                f"the card says {_describe_interface(chosen)}; the agent answers {' '.join(other)}",
+                f"correct the card, or give --agent-binding {other[0]} --agent-protocol-version {other[1]}",
+            )
+        elif lacks_reads:
+            report.warning(
+                "the agent has no GetTask, so its version is not confirmed and its runs cannot be polled",
+                "implement GetTask (tasks/get); --send TEXT shows whether messages work",
+            )
+        elif not answers:
             self._no_endpoint(chosen, failure)
         return report
 
@@ -220,14 +231,29 @@ class _Doctor:
         else:
             self._report.problem(self._link.reason, "start the agent, or correct scheme, host and port of --agent")
 
-    async def _probe_grpc(self) -> RunEnd | None:
+    async def _probe(self, route: Route | None = None) -> RunEnd | None:
+        """Asks for a task that does not exist. Returns the failure, unless the agent has understood the request."""
+        task, headers = str(uuid.uuid4()), self._headers | ({ROUTE: str(route)} if route else {})
         try:
-            await self._link.get(str(uuid.uuid4()), self._headers)
+            end = await self._link.call("GetTask", {"id": task}, headers)
         except AgentError as error:
-            return RunEnd(EndKind.HTTP_FAILURE, error.message, 401 if isinstance(error, AgentRefuses) else 0)
+            return RunEnd(EndKind.BROKEN, error.message)
+        if not isinstance(end, RunEnd):
+            return None
+        # A web server's own 404 page may repeat the path, which has the word "tasks" in it.
+        is_denied = NO_SUCH_TASK_TEXT.search(end.detail.replace(f"/tasks/{task}", "")) is not None
+        is_rpc_error = end.kind is EndKind.RPC_FAILURE and end.status < 400 and not is_unrecognised(end)
+        return None if (is_denied or is_rpc_error) and not end.refuses_caller else end
+
+    async def _other_interface(self, chosen: Endpoint) -> tuple[str, str] | None:
+        """Returns a binding and version in which the agent answers at the card's path."""
+        chosen.accepted |= SERVED_INTERFACES  # so that none is translated
+        for binding, version in sorted(SERVED_INTERFACES, reverse=True):
+            if await self._probe(Route(binding, version, chosen.view.path.partition("?")[0])) is None:
+                return binding, version
         return None
 
-    def _describe(self, chosen: Endpoint, survey: Survey | None, failure: RunEnd | None, *, answers: bool) -> None:
+    def _describe(self, chosen: Endpoint, failure: RunEnd | None, *, answers: bool) -> None:
         report, config, view, source = self._report, self._config, chosen.view, chosen.found.source
         group = report.clean(config.group or default_group(chosen.card))
         report.fact("agent", f"{report.clean(chosen.card.get('name') or 'no name')} (group: {group})")
@@ -235,9 +261,6 @@ class _Doctor:
         state = "answers" if answers else "not confirmed"
         report.fact("endpoint", f"{_describe_interface(chosen)} at {self._where(chosen)}: {state}")
         offered = {(each.binding, each.version) for each in interfaces(chosen.card)}
-        offered |= {
-            (each.interface.binding, each.interface.version) for each in (survey.working if survey else ())
-        }
         served = {
             pair for pair in offered if pair in SERVED_INTERFACES or (pair in GRPC_WAYS and config.grpc_port)
         }
@@ -290,28 +313,6 @@ class _Doctor:
             "(run -- COMMAND prevents both, as do --record and --conversation-restore)"
         )
 
-    def _check_labels(self, chosen: Endpoint, survey: Survey | None) -> None:
-        report, view, agent = self._report, chosen.view, self._config.agent
-        declared, written = interfaces(chosen.declared), interfaces(chosen.found.card)
-        overridden = agent.endpoint or agent.binding != "auto" or agent.protocol_version != "auto"
-        moved = view.interface.binding != GRPC and view.path != request_target(view.interface.url)
-        if not overridden and (view.interface not in written or moved):
-            description = (
-                ", ".join(f"{each.binding} {each.version} at {each.url!r}" for each in written) or "nothing"
-            )
-            is_mislabelled = view.interface not in declared or not moved
-            report.warning(
-                f"the card says {report.clean(description)}; the agent answers "
-                f"{_describe_interface(chosen)} at {view.path}",
-                "none needed, the sidecar adapts"
-                + ("; correct the card for other clients" if is_mislabelled else ""),
-            )
-        if survey is not None and survey.best.grade is ProbeGrade.JSON_RPC:
-            report.warning(
-                "the agent has no GetTask, so its version is not confirmed and its runs cannot be polled",
-                "implement GetTask (tasks/get); --send TEXT shows whether messages work",
-            )
-
     def _no_endpoint(self, chosen: Endpoint, failure: RunEnd | None) -> None:
         report, where = self._report, self._where(chosen)
         if failure is not None and failure.refuses_caller:
@@ -343,7 +344,7 @@ class _Doctor:
         """Sends one message and returns a summary of the response, or None if there was none."""
         report, answer, began = self._report, _Answer(), time.monotonic()
         params = {"message": {"role": "ROLE_USER", "messageId": str(uuid.uuid4()), "parts": [{"text": text}]}}
-        run = await self._link.start(params, self._headers, params if self._link.streaming else None)
+        run = await self._link.start(params, self._headers, None if self._link.streaming else params)
         try:
             async with asyncio.timeout(wait_s):
                 async for batch in run.batches():

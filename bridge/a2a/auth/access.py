@@ -36,7 +36,8 @@ GRANT_EVERY_MS = 60_000
 """The interval between grants of a task that has many: some clients sign every request."""
 
 FOLDED = frozenset({Kind.DISPATCHED, Kind.CLAIMED, Kind.BOUND, Kind.ANSWERED})
-_UNIQUE_ID_CHARACTERS = 16
+UNIQUE_ID_CHARACTERS = 16
+"""A shorter task id may be a number, which an agent uses again after a restart."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +94,7 @@ class TaskAccess:
     @property
     def reusable_id(self) -> bool:
         """Whether the agent may number its tasks, so that after a restart the run's id names another task."""
-        return len(self.agent_task) < _UNIQUE_ID_CHARACTERS
+        return len(self.agent_task) < UNIQUE_ID_CHARACTERS
 
     def is_run(self, found: AgentTask | None) -> bool:
         """Returns whether a task that the agent shows under the run's id is that run."""

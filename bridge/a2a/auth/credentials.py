@@ -29,7 +29,7 @@ _HARMLESS = re.compile(
     r"|^(accept|content|grpc|sec|if|x-stainless|x-datadog|x-envoy|x-request-start|x-goog-api-client|-ga|-gid)(-|$)"
     r"|^(x-)?forwarded(-(for|host|port|proto|scheme|server|prefix))?$"
     r"|^(prefer|origin|referer|via|pragma|priority|dnt|newrelic|x-real-ip|x-requested-with|cf-ray|cdn-loop)$"
-    r"|^dhp-(parent|run|rerun|fresh)$"  # they differ between the requests that one parent makes about one child
+    r"|^dhp-(parent|run|rerun|fresh|endpoint)$"  # they differ between the requests of one caller
 )
 _JWT = re.compile(r"(eyJ[\w-]+\.)([\w-]+)\.([\w-]+)", re.ASCII)
 

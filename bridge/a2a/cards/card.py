@@ -10,7 +10,6 @@ card whose URLs already match can keep its signature, but only by doing without 
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 from typing import Any, TypeGuard
 from urllib.parse import urlsplit
@@ -21,7 +20,6 @@ from bridge.a2a.cards.source import WELL_KNOWN_OLD
 from bridge.a2a.protocol import extension, legacy
 from bridge.a2a.protocol.dialect import V03, V10
 from bridge.a2a.protocol.interfaces import Interface, addresses, interfaces, minor
-from bridge.a2a.protocol.routes import ANY_PATH
 from bridge.jsontext import Json, object_at, without_members
 
 WELL_KNOWN = "/.well-known/agent-card.json"
@@ -121,26 +119,6 @@ def card_paths(paths: tuple[str, ...]) -> frozenset[str]:
         parts = path.split("/")
         prefixes.update("/".join(parts[:end]) for end in range(1, len(parts) + 1))
     return frozenset(prefix + name for prefix in prefixes for name in (WELL_KNOWN, WELL_KNOWN_OLD))
-
-
-def bypass(dropped: tuple[Interface, ...]) -> re.Pattern[str]:
-    """Builds a pattern for the agent's A2A paths that the sidecar does not serve.
-
-    Calls to these paths are passed through and marked, because their tasks do not survive the agent.
-
-    Returns:
-        A pattern for whole paths; it matches nothing if no interface was dropped.
-    """
-    places = [r"(?!)"]
-    for each in dropped:
-        path = re.escape(urlsplit(each.url).path.rstrip("/"))
-        if each.binding == "HTTP+JSON":
-            # Before 1.0, the operations and the card were below /v1. In 1.0, a tenant may precede the path.
-            first = "(?:/v1)?" if each.version.startswith("0.") else "(?:/[^/]+)?"
-            places += [f"{path}{first}(?:{ANY_PATH})/?", path + "/v1/card"]
-        elif each.binding == "JSONRPC":
-            places.append(path + "/?")
-    return re.compile("|".join(places))
 
 
 def _paths(base: str, served: list[Interface], binding: str) -> tuple[str, ...]:

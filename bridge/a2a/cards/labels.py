@@ -59,8 +59,8 @@ def normalise(card: Json, base: str) -> Json:
     return card if found == card else without_members(found, "signatures")  # they no longer match
 
 
-def needs_probe(card: Json, normalised: Json) -> bool:
-    """Whether a card's labels deserve a probe: they needed repair, or the layout of 0.3 claims version 1.0."""
+def is_doubtful(card: Json, normalised: Json) -> bool:
+    """Whether a card's labels may be wrong: they needed repair, or the layout of 0.3 claims version 1.0."""
     offered = interfaces(normalised)
     claims_newer = not card.get("supportedInterfaces") and any(each.version == V10 for each in offered)
     return claims_newer or interfaces(card) != offered

@@ -29,7 +29,7 @@ class CardSource:
         private: the agent shows it only to authenticated callers.
         cache_control: the agent's ``Cache-Control`` header, "" for none.
         query: the parameters that select the card, as digests of name and value. Either may be a key.
-        speaks: the (binding, version) pairs that the endpoint answered a probe in; empty before any probe.
+        speaks: the (binding, version) pair that the operator has set in place of the card's, if any.
     """
 
     path: str = WELL_KNOWN

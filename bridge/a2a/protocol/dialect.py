@@ -34,8 +34,8 @@ class Operation(NamedTuple):
     Attributes:
         name: the JSON-RPC method, which is also the gRPC method.
         streaming: whether the response is a stream of StreamResponse objects.
-        kind: ``send`` reaches the agent through the journal; ``read`` is answered from the journal alone;
-            ``cancel`` is journalled, then forwarded; ``push`` is handled by the outbox; ``card`` by the agent.
+        kind: ``send`` is journalled before the agent gets it; ``read`` and ``cancel`` go to the agent while it has
+            the task; ``push`` is handled by the outbox; ``card`` by the agent.
         verbs: HTTP methods of the HTTP+JSON binding (§11.3).
         path: the HTTP+JSON path below the interface's URL; ``{name}`` is that member of the request.
     """

@@ -104,9 +104,20 @@ class A2AFault(BridgeError):
         """Codes of this error on each transport."""
         return ERRORS[self.name]
 
+    def about(self, journal: str, public: str) -> A2AFault:
+        """Returns the error with a task's public id in place of its journal's."""
+        metadata = self.metadata and {
+            key: public if each == journal else each for key, each in self.metadata.items()
+        }
+        return type(self)(self.name, self.message.replace(journal, public), metadata)
+
     def error_object(self) -> dict[str, Any]:
         """Returns the JSON-RPC ``error`` member."""
         return error_object(self.name, self.message, self.metadata)
+
+
+class MayContinue(A2AFault):
+    """The error for a message to a task that its agent has ended. The agent may take the message all the same."""
 
 
 def error_details(name: str, metadata: dict[str, Any] | None = None) -> list[dict[str, Any]]:

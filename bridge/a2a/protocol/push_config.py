@@ -12,8 +12,7 @@ from collections.abc import Sequence
 from bridge.a2a.protocol.dialect import V03, V10
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.a2a.protocol.params import invalid, required, section
-from bridge.jsontext import Json, object_at, objects_in, without_members
-from bridge.lifecycle.chosen_ids import public_id
+from bridge.jsontext import Json, object_at, without_members
 from bridge.lifecycle.destination import destination
 
 ID_LENGTH_MAX = 256
@@ -90,26 +89,6 @@ def validated_config(config: Json, task: str, protocol: str = V10) -> tuple[str,
     return id_, copy
 
 
-def of_agent(listed: Json, task: str) -> dict[str, Json]:
-    """Returns the configurations in an agent's own list (0.3 or 1.0), by id and without their secrets.
-
-    Args:
-        listed: one page, with ``configs``. Invalid entries are skipped.
-        task: the default id for a configuration that has none.
-    """
-    found = {}
-    for each in objects_in(listed.get("configs")):
-        config = each.get("pushNotificationConfig", each)
-        if isinstance(config, dict) and isinstance(config.get("url"), str):
-            shown = found[str(config.get("id") or task)] = {"url": config["url"]}
-            match config.get("authentication"):
-                case {"scheme": str(scheme)} | {"schemes": [str(scheme), *_]}:
-                    shown["authentication"] = {"scheme": scheme}
-                case _:
-                    pass
-    return found
-
-
 def expects_full_task(config: Json) -> bool:
     """Whether the webhook expects the whole Task after each event (A2A 0.3) instead of the event."""
     return config.get("protocol") == V03
@@ -127,7 +106,7 @@ def headers(config: Json) -> dict[str, str]:
 
 def answer(config: Json, id_: str, task: str) -> Json:
     """Returns a configuration for a response, without its secrets."""
-    shown = without_members(config, *_INTERNAL_FIELDS) | {"id": id_, "taskId": public_id(task)}
+    shown = without_members(config, *_INTERNAL_FIELDS) | {"id": id_, "taskId": task}
     if "authentication" in shown:
         shown["authentication"] = {"scheme": shown["authentication"]["scheme"]}
     return shown

@@ -46,6 +46,53 @@ _TENANT = re.compile(r"/([^/]+)(/.+)")
 ANY_PATH = "|".join(dict.fromkeys(re.sub(r"\(\?P<\w+>", "(?:", each.pattern) for each, _ in _TEMPLATES))
 
 
+ROUTE = "dhp-endpoint"
+"""The pseudo-header that carries a request's ``Route``, so that it goes wherever the client's headers go."""
+
+_PLACE = "\t@"
+
+
+class Route(NamedTuple):
+    """How a client has reached the agent. The sidecar's own requests about that task go the same way.
+
+    Attributes:
+        path: the endpoint's path at the agent; for HTTP+JSON, without the operation's.
+    """
+
+    binding: str
+    version: str
+    path: str
+
+    def __str__(self) -> str:
+        return " ".join(self)
+
+    @classmethod
+    def parse(cls, text: str) -> Route:
+        """Parses the text of a route."""
+        return cls(*text.split(" ", 2))
+
+
+def tenant_at(tenant: str, place: str) -> str:
+    """Returns the tenant of the tasks at an endpoint that the card does not list.
+
+    That may be another agent of the same server. As another tenant's, its messages, contexts and tasks are apart.
+    """
+    return f"{tenant}{_PLACE}{place}"
+
+
+def own_tenant(tenant: str) -> str:
+    """Returns a tenant as its client has named it."""
+    return tenant.partition(_PLACE)[0]
+
+
+_BELOW_ANY_BASE = re.compile(f"(.*?)(?:{ANY_PATH})/?")
+
+
+def base_of(path: str) -> str | None:
+    """Returns the part of a path before an operation's, or None if it does not end like one."""
+    return found[1] if (found := _BELOW_ANY_BASE.fullmatch(path)) else None
+
+
 class Routes:
     """The routing table for the operations below one or more base paths.
 

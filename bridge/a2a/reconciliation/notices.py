@@ -177,6 +177,11 @@ class Notices:
         if REVIEW in metadata:
             self._all[REVIEW] = {"waiting": False}
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether clients have nothing to be told."""
+        return not (self._all or self.displaced)
+
     def attach(self, outcomes: list[Outcome]) -> None:
         """Puts the notices on the first event that can carry them, and on each one that ends a stream."""
         for at, outcome in enumerate(outcomes if self._all or self.displaced else ()):

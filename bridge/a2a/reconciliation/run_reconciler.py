@@ -130,6 +130,12 @@ class RunReconciler:
             self._statuses.cursor == len(self.shown.statuses) and self._artifacts.caught_up
         )
 
+    def set_ids(self, task: str, context: str) -> None:
+        """Sets the task's public ids. Nothing must have been shown under others."""
+        if self._seed is not None:
+            history = [{**each, "taskId": task, "contextId": context} for each in self._seed["history"]]
+            self._seed = {**self._seed, "id": task, "contextId": context, "history": history}
+
     def needs_output(self, event: Json) -> bool:
         """Whether the output must be reloaded before ``receive`` gets this event."""
         if self._artifacts_unloaded or "task" in event:

@@ -14,12 +14,11 @@ from bridge.a2a.protocol.dialect import AUTH_REQUIRED, COMPLETED, INPUT_REQUIRED
 from bridge.a2a.task.content import text_of
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import FOLDED, advance
-from bridge.a2a.turns.resume import PROBED
 from bridge.entries import parse_entry
 from bridge.journal import REVIEWS, Entry, Kind
 from bridge.jsontext import Json, write
 from bridge.lifecycle import answered
-from bridge.lifecycle.chosen_ids import chosen_id
+from bridge.lifecycle.chosen_ids import chosen_id, public_id
 
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
@@ -43,17 +42,18 @@ class TaskTurns:
     """Folds one journal into its turns.
 
     Attributes:
+        public: the task id that clients know.
         turns: oldest first, without messages that the agent refused or that only brought credentials.
         questions: the statuses in which the agent asked for input.
         has_chosen_id: the client chose the task's id.
-        is_probed: the client did not stream, and the agent may have got the same call; see ``PROBED``.
+        is_unary: the client did not stream.
     """
 
     def __init__(self, task_id: str) -> None:
-        self.task_id = task_id
+        self.task_id, self.public = task_id, public_id(task_id)
         self.turns: list[Turn] = []
         self.questions: list[Json] = []
-        self.has_chosen_id = self.is_probed = False
+        self.has_chosen_id = self.is_unary = False
         self._replies: list[str] = []
         self._has_replied = False
         self._fold = TaskFold()
@@ -87,7 +87,9 @@ class TaskTurns:
             self._replies.append(_text(reply))
         if kind is Kind.DISPATCHED:
             self.turns.append(Turn(body["intent"]["inputs"]))
-            self.has_chosen_id, self.is_probed = bool(chosen_id(body)), body.get("unary") == PROBED
+            self.has_chosen_id, self.is_unary = bool(chosen_id(body)), bool(body.get("unary"))
+        elif kind is Kind.BOUND:
+            self.public = body.get("public", self.public)
         elif kind is Kind.INPUT and self.state != AUTH_REQUIRED:
             if self._awaits_input:
                 self.end_turn()

@@ -15,10 +15,15 @@ from typing import Any
 
 from bridge.a2a.protocol.extension import RUN, clean, run_metadata
 from bridge.a2a.task.ids import IdMap
-from bridge.jsontext import Json, without_members
+from bridge.jsontext import Json, parse_request, without_members, write
 
+#: The members of a message that a run may get with other values, each with its other spelling.
+_IDS = {
+    "taskId": "task_id", "contextId": "context_id", "messageId": "message_id",
+    "referenceTaskIds": "reference_task_ids",
+}  # fmt: skip
 _SECTIONS = frozenset({"configuration", "metadata"})  # empty and absent are the same
-_OF_THE_ENTRY = frozenset({"id", "digest", "headers"})
+_OF_THE_ENTRY = frozenset({"id", "digest", "unary", "headers"})
 #: Not forwarded: the sidecar itself delivers webhooks, trims history and decides when to respond.
 _NOT_FORWARDED = frozenset({"taskPushNotificationConfig", "historyLength", "returnImmediately"})
 
@@ -108,13 +113,6 @@ def as_opening(params: Json, context: str) -> Json:
     return {**params, "message": without_members(params["message"], "contextId")}
 
 
-PROBED = "probed"
-"""The ``unary`` member of a dispatch whose agent is probed before a stream stands in for the client's call.
-
-Older sidecars wrote True. Their runs were streamed without a probe, and so are the re-runs of those.
-"""
-
-
 def unary_message(params: Json, source: Json) -> Json:
     """Adds the client's own ``returnImmediately`` to the parameters, for a non-streaming SendMessage call.
 
@@ -126,6 +124,35 @@ def unary_message(params: Json, source: Json) -> Json:
         return params
     waiting = {name: value for name, value in source["configuration"].items() if name == "returnImmediately"}
     return {**params, "configuration": {**params.get("configuration", {}), **waiting}}
+
+
+def changed_ids(params: Json, source: Json) -> Json | None:
+    """Returns the ids in which a message differs from the client's own; None if anything else differs.
+
+    Args:
+        params: as the functions above return them.
+        source: the client's parameters as journalled.
+    """
+    message, own = params["message"], source["message"]
+    if without_members(message, *_IDS) != without_members(own, *_IDS):
+        return None
+    if (params.get("metadata") or {}) != (source.get("metadata") or {}):
+        return None
+    return {name: message.get(name) for name in _IDS if (message.get(name) or None) != (own.get(name) or None)}
+
+
+def with_ids(body: bytes, ids: Json) -> bytes | None:
+    """Returns the body of a client's request with other ids in its message; None if it has no usual shape."""
+    request = parse_request(body)
+    message = request.get("params", request).get("message")
+    if not isinstance(message, dict):
+        return None
+    for name, value in ids.items():
+        message.pop(_IDS[name], None)
+        message.pop(name, None)
+        if value:
+            message[name] = value
+    return write(request)
 
 
 def delivered(task: Json, statuses: int) -> Json:

@@ -116,7 +116,9 @@ class TurnEnd:
             return None
         if closed:
             return without_final(pending) if final_of(pending) is False else pending
-        return {**pending, INTERIM: True} if "message" in pending else pending
+        if "message" in pending:
+            pending[INTERIM] = True
+        return pending
 
     def _is_foreign(self, event: Json) -> bool:
         """Some agents make up an id for every update. As in the relay, another task's event names a context."""

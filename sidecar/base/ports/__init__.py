@@ -24,7 +24,7 @@ from sidecar.base.ports.backends import (
 from sidecar.base.ports.cluster import RemoteVoter, VoterKeyValue
 from sidecar.base.ports.host import Clock, Gauge, Observer
 from sidecar.base.ports.push import CHILD_NOT_FOUND, DeliveryResult, Notification, PushConfigs, PushSender, Sealer
-from sidecar.base.ports.service import TaskService
+from sidecar.base.ports.service import TaskOperations, TaskService
 from sidecar.base.ports.store import (
     ChangeFeed,
     Cleanup,

@@ -8,6 +8,7 @@ from enum import StrEnum
 from typing import Protocol
 
 from bridge.a2a.protocol.faults import REFUSALS
+from sidecar.base.exchange import Relayed
 from sidecar.base.records import (
     Json,
 )
@@ -66,6 +67,11 @@ class RunEnd:
     server_is_alive: Callable[[], bool] = field(default=bool, compare=False, repr=False)
     proxied: bool = False
     peer_is_alive: Callable[[], bool] = field(default=bool, compare=False, repr=False)
+
+    @property
+    def error_code(self) -> object:
+        """The code of ``error``, or None."""
+        return (self.error or {}).get("code")
 
     @property
     def busy(self) -> bool:
@@ -147,9 +153,14 @@ class AgentLink(Protocol):
         ...
 
     async def start(
-        self, params: Json, headers: Mapping[str, str], unary: Json | None = None, *, probes: bool = False
-    ) -> AgentRun:
+        self, params: Json, headers: Mapping[str, str], unary: Json | None = None, *,
+        relayed: Relayed | None = None, needs_events: bool = False,
+    ) -> AgentRun:  # fmt: skip
         """Sends a message; see ``HttpAgentLink.start``."""
+        ...
+
+    async def relay(self, method: str, relayed: Relayed, headers: Mapping[str, str]) -> Json | RunEnd:
+        """Sends a client's own request for a unary operation once, and returns its result or its failure."""
         ...
 
     async def listeners(self, min_age_s: float = 0) -> frozenset[object]:
@@ -188,14 +199,6 @@ class AgentLink(Protocol):
         tenant: str = "",
         metadata: Json | None = None,
     ) -> Json | None: ...
-
-    async def receivers(
-        self, agent_task: str, headers: Mapping[str, str], *, tenant: str = ""
-    ) -> dict[str, Json]: ...
-
-    async def delete_receiver(
-        self, agent_task: str, id_: str, headers: Mapping[str, str], *, tenant: str = ""
-    ) -> None: ...
 
     async def call(self, method: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
         """Calls a unary operation, and returns its result or its failure. Raises AgentError without a response."""

@@ -5,7 +5,7 @@ The runtime delivers events through ``PushSender``, and the A2A bindings manage 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -96,25 +96,24 @@ class PushSender(Sealer, Protocol):
 class PushConfigs(Protocol):
     """The client operations on a task's webhooks (§3.1.7 to §3.1.10).
 
-    Parameters and results are the operation's JSON objects, and errors are ``A2AFault``. The request's headers are
-    used to call an agent that still has webhooks from before the sidecar was installed.
+    Parameters and results are the operation's JSON objects, and errors are ``A2AFault``.
     """
 
-    async def put(self, params: Json, caller: Caller, headers: Mapping[str, str], protocol: str) -> Json:
+    async def put(self, params: Json, caller: Caller, protocol: str) -> Json:
         """Registers a webhook for the task's future events, in the format of the given A2A version.
 
         Replaces a webhook with the same id. Returns the same object as ``get``.
         """
         ...
 
-    async def get(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
+    async def get(self, params: Json, caller: Caller) -> Json:
         """Returns one webhook configuration, without its secrets."""
         ...
 
-    async def page(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
+    async def page(self, params: Json, caller: Caller) -> Json:
         """Returns a page of webhook configurations, without their secrets."""
         ...
 
-    async def delete(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> None:
+    async def delete(self, params: Json, caller: Caller) -> None:
         """Deletes a webhook. An unknown id is not an error."""
         ...

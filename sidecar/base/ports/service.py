@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Iterable, Mapping
 from typing import Protocol
 
 from bridge.a2a.task.current_owner import Holder
+from sidecar.base.exchange import Relayed, ResponseTap
 from sidecar.base.ports.push import PushConfigs
 from sidecar.base.records import (
     AcceptedMessage,
@@ -19,17 +20,15 @@ from sidecar.base.records import (
 )
 
 
-class TaskService(Protocol):
-    """The runtime's task operations, independent of transport. Refusals are raised as ``RpcError``."""
+class TaskOperations(Protocol):
+    """The runtime's task operations, independent of transport. Refusals are raised as ``RpcError``.
+
+    A ``task_id`` is that of a journal, as ``locate`` returns it.
+    """
 
     @property
     def receivers(self) -> PushConfigs:
         """The webhook operations."""
-        ...
-
-    @property
-    def stale(self) -> bool:
-        """Whether reads may be out of date, because this sidecar's session has lapsed."""
         ...
 
     async def authorize(self, task_id: str, caller: Caller, headers: Mapping[str, str], use: Use) -> Caller:
@@ -41,26 +40,32 @@ class TaskService(Protocol):
         """
         ...
 
-    async def resolve(self, task_id: str, caller: Caller) -> str:
-        """Returns a task's own id, if a parent names its child by an alias; otherwise the id as it is."""
+    async def locate(self, task_id: str, caller: Caller) -> str:
+        """Returns the journal of the task that a client names; "" if none has it. It checks no access."""
+        ...
+
+    async def takes_cursor(self, task_id: str) -> bool:
+        """Returns whether a client's ``Last-Event-ID`` for this task is a position in its journal."""
         ...
 
     async def moved_to(self, task_id: str) -> str:
         """Returns the task that the agent continued with this one's first message, or ""."""
         ...
 
-    async def send(self, call: SendCall) -> AcceptedMessage:
-        """Journals a message and schedules its run. Returns before the agent has responded."""
+    async def send(self, call: SendCall, tap: ResponseTap | None = None) -> AcceptedMessage:
+        """Journals a message and schedules its run. Returns before the agent has responded, to ``tap`` if it can."""
         ...
 
     def tail(
-        self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
-    ) -> AsyncGenerator[list[Frame], None]:
+        self, task_id: str, after: int, *, since: str = "", past_questions: bool = False,
+        tap: ResponseTap | None = None,
+    ) -> AsyncGenerator[list[Frame], None]:  # fmt: skip
         """Yields the committed events after a position, in batches.
 
         The iterator ends after a terminal frame, or after a question (input-required) unless ``past_questions`` is
         set. A send ends at a question, and a subscription continues to the end. ``since`` labels a follow-up
-        message that may still be in the owner's inbox: only the events after that message are yielded.
+        message that may still be in the owner's inbox: only the events after that message are yielded. The events
+        that reach the client through ``tap`` are not.
 
         Raises:
             RpcError: the handoff ended with an error instead of a task.
@@ -101,19 +106,45 @@ class TaskService(Protocol):
         """
         ...
 
+
+class TaskService(TaskOperations, Protocol):
+    """Also decides whether the journal or the agent answers a request.
+
+    A ``forward_`` method sends the client's own request to the agent if that still has the task. It returns whether
+    the client is to get the response in the request's tap.
+    """
+
+    @property
+    def stale(self) -> bool:
+        """Whether reads may be out of date, because this sidecar's session has lapsed."""
+        ...
+
     @property
     def may_bypass(self) -> bool:
-        """Whether requests may currently bypass the journal; ``passes`` decides for each request."""
+        """Whether messages may currently bypass the journal."""
         ...
 
-    async def passes(self, task_id: str | None) -> bool:
-        """Whether a request for this task, or for a new one (None), bypasses the journal."""
+    @property
+    def run_ids(self) -> Mapping[str, str]:
+        """By public id, the agent's id of the tasks that it has run under another."""
         ...
 
-    def bypassing(self, caller: Caller, headers: Mapping[str, str]) -> TaskService:
-        """The operations for one request that bypasses the journal: the agent responds, with its own ids."""
+    def note_bypass(self) -> None: ...
+
+    async def bypassing(self, caller: Caller, headers: Mapping[str, str]) -> TaskOperations | None:
+        """The operations for one request about a task without a journal, which the agent answers."""
         ...
 
-    async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:
-        """Imports a task that only the agent knows into the journal; returns whether to retry the request."""
-        ...
+    async def names_foreign_task(self, words: Iterable[str], caller: Caller) -> bool: ...
+
+    async def forward_get(
+        self, task_id: str, public: str, caller: Caller, headers: Mapping[str, str], own: Relayed
+    ) -> bool: ...
+
+    async def forward_list(
+        self, query: ListQuery, caller: Caller, headers: Mapping[str, str], own: Relayed
+    ) -> bool: ...
+
+    async def forward_cancel(
+        self, task_id: str, params: Json, caller: Caller, headers: Mapping[str, str], own: Relayed
+    ) -> bool: ...

@@ -6,7 +6,7 @@ It finds the agent's card, picks a binding and version, and presents every agent
     link, gateway               ``ports.AgentLink`` for a local agent, and for a gateway, which has none
     health                      the agent's readiness and current card
     address, card               the agent's addresses; finding and fetching its card
-    endpoint, fallback          the binding, version and path on which the agent really answers
+    endpoint                    the binding, version and path of the sidecar's own requests
     binding                     the interface that each A2A binding implements
     http_binding, grpc_binding  its implementations
     dialects                    encoding of requests and answers over HTTP, for 1.0 and 0.3

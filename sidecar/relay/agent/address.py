@@ -17,7 +17,8 @@ from bridge.a2a.cards.source import WELL_KNOWN, WELL_KNOWN_OLD, digest
 from bridge.a2a.protocol.dialect import V03, V10
 from bridge.a2a.protocol.extension import URI as DURABILITY
 from bridge.a2a.protocol.interfaces import Interface, interfaces
-from bridge.jsontext import object_at, objects_in, write
+from bridge.a2a.protocol.routes import own_tenant
+from bridge.jsontext import object_at, objects_in, without_members, write
 from sidecar.base.config.options import is_loopback
 from sidecar.base.errors import ConfigError
 from sidecar.base.records import Json
@@ -161,7 +162,9 @@ class CardView:
 
     def with_tenant(self, params: Json) -> Json:
         """Adds the interface's tenant to parameters that name none."""
-        return {**params, "tenant": self.tenant} if self.tenant and "tenant" not in params else params
+        if (tenant := own_tenant(params.get("tenant", self.tenant))) == params.get("tenant", ""):
+            return params
+        return {**params, "tenant": tenant} if tenant else without_members(params, "tenant")
 
 
 def read_card(card: Any, candidates: Sequence[tuple[str, str]] = SUPPORTED_INTERFACES) -> CardView:

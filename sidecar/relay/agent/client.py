@@ -18,9 +18,11 @@ import aiohttp
 from yarl import URL
 
 from bridge.a2a.protocol.faults import REFUSALS
+from bridge.sse import Frame
 from sidecar.base.config import Config
 from sidecar.base.config.secret_files import read_authorization
 from sidecar.base.errors import AgentRefuses
+from sidecar.base.exchange import ClientRequest, ResponseTap
 from sidecar.base.net.dns import FallbackResolver
 from sidecar.base.net.tls import NO_FILES, TlsFiles, client_context
 from sidecar.base.ports import EndKind, Gauge, RunEnd
@@ -38,15 +40,19 @@ from sidecar.base.util.background import fair_timeout
 from sidecar.base.util.host import set_tcp_options
 from sidecar.relay.agent.address import HOPS_MAX, REDIRECTS, AgentAddress, CardView, Redirects, loopback_port
 from sidecar.relay.agent.dialects import STANDARD, Request
-from sidecar.relay.agent.headers import query_for, request_headers, response_headers
+from sidecar.relay.agent.headers import query_for, relayed_headers, request_headers, response_headers
 from sidecar.relay.agent.pool import Connector, Pool, PooledResponse
-from sidecar.relay.agent.responses import FAULTS, decode, excerpt, run_end_for_error
+from sidecar.relay.agent.responses import FAULTS, decode, run_end_for_error
 
 log = logging.getLogger(__name__)
 
 Refusal = Callable[[int, Any], RunEnd | None]
 """Decodes the A2A error, if any, from a failed response's status and body (``WireFormat.refusal``)."""
 
+AUTOMATIC = ("User-Agent", "Accept", "Accept-Encoding", "Content-Type")
+"""The headers that the HTTP library adds to a request unless it is told not to."""
+
+_DECODED = ("gzip", "deflate", "identity")
 _UNAUTHORIZED, _NOT_ALLOWED = 401, 405
 _FAILURE_BYTES = 1024
 _FAILURE_BODY_BYTES = 256 << 10
@@ -216,6 +222,25 @@ class AgentHttpClient:
             response.close()
         return await self._send(request.verbs[-1], view, request, headers, version)
 
+    async def relay(self, request: ClientRequest, headers: Mapping[str, str]) -> aiohttp.ClientResponse:
+        """Sends a client's own request with its end-to-end headers, like ``send``. The response is decompressed."""
+        sent = {**self.credentials_for(headers), **request.headers, **headers, **self.marks}
+        if not sent.get("content-type", True):  # "" stands for a request without one
+            del sent["content-type"]
+        if "Authorization" in sent and "authorization" in sent:
+            del sent["Authorization"]
+        codings = sent.get("accept-encoding", "").split(",")
+        decoded = [each for each in codings if each.partition(";")[0].strip().lower() in _DECODED]
+        if "accept-encoding" in sent and decoded != codings:
+            sent["accept-encoding"] = ",".join(decoded).strip() or "identity"
+        response = await self.session.request(
+            request.method, self.url(self.redirects.shift.apply(request.target)), data=request.body or None,
+            headers=relayed_headers(sent.items(), self.address.origin), skip_auto_headers=AUTOMATIC,
+            allow_redirects=False, auto_decompress=True,
+        )  # fmt: skip
+        self._note_refusal(headers, response.status)
+        return response
+
     async def _send(
         self, verb: str, view: CardView, request: Request, headers: Mapping[str, str], version: str
     ) -> aiohttp.ClientResponse:
@@ -229,11 +254,10 @@ class AgentHttpClient:
         while True:
             response = await self.session.request(
                 verb, self.url(target), data=request.body, headers=sent, allow_redirects=False,
-                skip_auto_headers=None if "Content-Type" in sent else ("Content-Type",),
+                skip_auto_headers=None if "Content-Type" in sent else ("Content-Type",), auto_decompress=True,
             )  # fmt: skip
             if response.status not in REDIRECTS or hops == HOPS_MAX:
-                if CALLER in headers and "authorization" not in headers and self.settings.vouch is None:
-                    self._note_refusal(refused=response.status == _UNAUTHORIZED)
+                self._note_refusal(headers, response.status)
                 return response
             following = self.redirects.follow(verb, target, response.status, response.headers.get("Location", ""))
             if following is None:
@@ -248,8 +272,11 @@ class AgentHttpClient:
         """Whether no request or response is under way."""
         return self.pool is None or not self.pool.in_use
 
-    def _note_refusal(self, *, refused: bool) -> None:
+    def _note_refusal(self, headers: Mapping[str, str], status: int) -> None:
         """Warns when the agent begins to refuse the sidecar. Callers get its 401 and would blame their tokens."""
+        if CALLER not in headers or "authorization" in headers or self.settings.vouch is not None:
+            return
+        refused = status == _UNAUTHORIZED
         if refused and not self._refused:
             file = self.settings.authorization_file
             log.warning(
@@ -307,21 +334,25 @@ def gauges(wires: Collection[AgentHttpClient]) -> list[Gauge]:
     ]
 
 
-async def read_body(response: aiohttp.ClientResponse, limit: int, refusal: Refusal) -> bytes | RunEnd:
+async def read_body(
+    response: aiohttp.ClientResponse, limit: int, refusal: Refusal, tap: ResponseTap | None = None
+) -> bytes | RunEnd:
     """Returns the unparsed body of a unary answer, or a ``RunEnd`` if it is unusable.
 
     Args:
         response: the response to read.
         limit: the maximum size in bytes.
         refusal: extracts the A2A error from a response with a failure status.
+        tap: gets the body too.
     """
     if not 200 <= response.status < 300:
-        return await failure_of(response, refusal)
-    if (encoded := encoding_problem(response)) is not None:
-        return encoded
+        return await failure_of(response, refusal, tap)
     body = bytearray()
     try:
         while chunk := await response.content.readany():
+            if tap is not None and not body and chunk.isspace():  # the agent keeps its client's connection alive
+                tap.on_frame(Frame([chunk]))
+                continue
             body += chunk
             if len(body) > limit:
                 return RunEnd(EndKind.TOO_LARGE, SizeLimits(limit, limit).task_excess)
@@ -330,7 +361,10 @@ async def read_body(response: aiohttp.ClientResponse, limit: int, refusal: Refus
     except FAULTS as fault:
         return run_end_for_error(fault)
     await _reserve(memory.json_cost(body, memory.REQUEST_COPIES))
-    return bytes(body) if body else RunEnd(EndKind.MALFORMED, "the answer is empty")
+    whole = bytes(body)
+    if tap is not None:
+        tap.on_body(whole)
+    return whole or RunEnd(EndKind.MALFORMED, "the answer is empty")
 
 
 async def _reserve(size: int) -> None:
@@ -339,7 +373,7 @@ async def _reserve(size: int) -> None:
             await memory.reserve(size)
 
 
-async def failure_of(response: aiohttp.ClientResponse, refusal: Refusal) -> RunEnd:
+async def failure_of(response: aiohttp.ClientResponse, refusal: Refusal, tap: ResponseTap | None = None) -> RunEnd:
     """Returns the ``RunEnd`` for a response whose status is not 2xx.
 
     An A2A error in the body is used if there is one: HTTP+JSON always sends one, and some JSON-RPC servers do.
@@ -352,6 +386,8 @@ async def failure_of(response: aiohttp.ClientResponse, refusal: Refusal) -> RunE
         whole = len(body) <= _FAILURE_BODY_BYTES
     except FAULTS:
         pass  # the status is enough
+    if tap is not None and whole:
+        tap.on_body(bytes(body))
     value: Any = decode(bytes(body)) if body.lstrip()[:1] == b"{" else None
     found = None if value is None else refusal(status, value)
     challenge = ", ".join(response.headers.getall("WWW-Authenticate", ()))
@@ -368,14 +404,6 @@ async def failure_of(response: aiohttp.ClientResponse, refusal: Refusal) -> RunE
         return RunEnd(found.kind, found.detail, status, found.error, challenge, relayed)
     detail = bytes(body[:_FAILURE_BYTES]).decode("utf-8", "replace")
     return RunEnd(EndKind.HTTP_FAILURE, detail, status, challenge=challenge, response=relayed)
-
-
-def encoding_problem(response: aiohttp.ClientResponse) -> RunEnd | None:
-    """Rejects a compressed answer: it was not requested, and its size cannot be bounded during the read."""
-    encoding = response.headers.get("Content-Encoding", "identity").lower()
-    if encoding == "identity":
-        return None
-    return RunEnd(EndKind.MALFORMED, f"Content-Encoding {excerpt(encoding.encode())}")
 
 
 def _session(connector: Connector) -> aiohttp.ClientSession:

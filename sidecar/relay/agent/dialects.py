@@ -38,9 +38,8 @@ from sidecar.relay.agent.responses import (
 CARD = "GetExtendedAgentCard"
 """The operation whose answer is a card rather than a Task or Message."""
 
-RECEIVERS = "ListTaskPushNotificationConfigs"
-LIST = "ListTasks"
-_AS_WRITTEN = frozenset({CARD, RECEIVERS, LIST})
+_RECEIVERS = "ListTaskPushNotificationConfigs"
+_AS_WRITTEN = frozenset({CARD, _RECEIVERS, "ListTasks"})
 
 LARGE_BYTES = 1 << 20
 
@@ -52,16 +51,16 @@ class RpcStyle(NamedTuple):
     """What a JSON-RPC server demands beyond the standard.
 
     Attributes:
-        uuid_ids: a request's id is a UUID instead of a number.
+        numeric_ids: a request's id is a number instead of a UUID, which the SDKs' clients send.
         names_task_id: a request about a task also has its id as ``taskId``.
     """
 
-    uuid_ids: bool = False
+    numeric_ids: bool = False
     names_task_id: bool = False
 
 
 STANDARD = RpcStyle()
-RPC_STYLES = (STANDARD, RpcStyle(uuid_ids=True), RpcStyle(names_task_id=True), RpcStyle(True, True))
+RPC_STYLES = (STANDARD, RpcStyle(numeric_ids=True), RpcStyle(names_task_id=True), RpcStyle(True, True))
 ABOUT_A_TASK = frozenset({"GetTask", "CancelTask", "SubscribeToTask"})
 
 
@@ -109,9 +108,9 @@ class WireFormat(ABC):
     def refusal(self, status: int, value: Any) -> RunEnd | None:
         """Returns the A2A error in an answer with a failure status, or None if it holds none."""
 
-    def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
-        """Decodes a stream's frames to events in 1.0 JSON, plus a ``RunEnd`` if an error follows them."""
-        return parse_events(payloads, self.layout)
+    def events(self, payload: bytes) -> tuple[list[Json], RunEnd | None]:
+        """Decodes a stream's frame to events in 1.0 JSON, or to a ``RunEnd`` if it is an error."""
+        return parse_events(payload, self.layout)
 
 
 async def run_decoder(meaning: Callable[[Source], Target], params: Source, size: int) -> Target:
@@ -129,15 +128,14 @@ def path_of(template: str, params: Json) -> str:
 class JsonRpc(WireFormat):
     """JSON-RPC of A2A 1.0."""
 
-    def __init__(self) -> None:
-        self._ids = itertools.count(1)
+    _ids = itertools.count(1)
 
     def request(self, operation: str, params: Json, style: RpcStyle = STANDARD) -> Request:
         """Encodes a POST to the interface's own path."""
         request = self._method_and_params(operation, params)
         if style.names_task_id and operation in ABOUT_A_TASK:
             request["params"] = {**request["params"], "taskId": params["id"]}
-        id_ = str(uuid4()) if style.uuid_ids else next(self._ids)
+        id_ = next(self._ids) if style.numeric_ids else str(uuid4())
         return Request(("POST",), "", write({"jsonrpc": "2.0", "id": id_, **request}))
 
     def _method_and_params(self, operation: str, params: Json) -> Json:
@@ -145,7 +143,7 @@ class JsonRpc(WireFormat):
 
     def answer(self, operation: str, value: Any) -> Json | RunEnd:
         """Decodes the ``result`` member. A Task or Message may lack the envelope."""
-        if operation == RECEIVERS and isinstance(value, dict) and isinstance(value.get("result"), list):
+        if operation == _RECEIVERS and isinstance(value, dict) and isinstance(value.get("result"), list):
             return {"configs": value["result"]}  # 0.3 sends a bare list
         is_task = operation not in _AS_WRITTEN
         bare = is_task and isinstance(value, dict) and not value.keys() & {"result", "error"}
@@ -187,9 +185,9 @@ class HttpJson(WireFormat):
         error = error_of_body(value)
         return replace(run_end_for_refusal(error), over_rest=True) if error is not None else None
 
-    def events(self, payloads: list[bytes]) -> tuple[list[Json], RunEnd | None]:
-        """Decodes each frame as a StreamResponse, or as a Status if the stream failed."""
-        return parse_events(payloads, self.layout, self._error_in)
+    def events(self, payload: bytes) -> tuple[list[Json], RunEnd | None]:
+        """Decodes a frame as a StreamResponse, or as a Status if the stream failed."""
+        return parse_events(payload, self.layout, self._error_in)
 
     def _error_in(self, value: Json) -> Json | None:
         return error_of_body(value) or rpc_error(value) if "error" in value else None

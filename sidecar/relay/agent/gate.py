@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 
 from bridge.a2a.cards.source import CardSource, split
-from bridge.a2a.protocol.dialect import V10
-from bridge.a2a.protocol.interfaces import interfaces
 from sidecar.base.net.bodies import ClientGone, Message, Receive, Scope
 from sidecar.base.records import Json
 from sidecar.relay.agent.gateway import GroupLink
@@ -41,14 +39,14 @@ class AgentGate:
             self._last_card, self._split = card, split(card)
         return self._split
 
-    def supports_binding(self, binding: str) -> bool:
-        """Returns whether the agent supports this binding in version 1.0, according to a probe or its card."""
-        offered = self.source.speaks or [each.dialect for each in interfaces(self.card or {})]
-        return (binding, V10) in offered
+    @property
+    def is_ready(self) -> bool:
+        """Whether the agent answers or, at a gateway, a sidecar has one that does."""
+        return not self._link.reason
 
-    async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
-        """Probes the agent for versions of a binding that its card does not declare."""
-        await self._link.verify(binding, headers)
+    def translates(self, binding: str, version: str) -> bool:
+        """Returns whether the sidecar offers clients this binding and version, although the agent lacks it."""
+        return self._link.translates(binding, version)
 
     async def extended_card(self, headers: Mapping[str, str], tenant: str) -> Json | None:
         """Fetches the extended card over the interface that the link uses."""

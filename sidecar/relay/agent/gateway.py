@@ -10,18 +10,23 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import NoReturn
+from uuid import uuid4
 
-from bridge.a2a.cards.labels import GRPC, add_interface
+from bridge.a2a.cards.labels import GRPC
 from sidecar.base.errors import AgentUnavailable, StoreError
 from sidecar.base.ports import AgentRun, EndedRun, EndKind, Gauge, Probe, RunEnd
 from sidecar.base.records import Json
 from sidecar.base.responses import CALLER
+from sidecar.base.util.background import fair_timeout
 from sidecar.relay.agent.address import AgentAddress, UnusableCard, read_card
 from sidecar.relay.agent.client import AgentHttpClient, AgentSettings, gauges
-from sidecar.relay.agent.endpoint import ProbeGrade, probe, undeclared_versions
+from sidecar.relay.agent.dialects import wire_format_for
+from sidecar.relay.agent.http_binding import HttpBinding
 from sidecar.relay.agent.passthrough import ProxiedResponse, forward, unavailable
+from sidecar.relay.agent.responses import NO_SUCH_TASK_TEXT
 
 log = logging.getLogger(__name__)
 
@@ -109,7 +114,7 @@ class GroupLink:
 
     # Every operation on a task fails as it would at an agent that is down.
     start = subscribe = _refused_run
-    get = cancel = receivers = delete_receiver = call = _unavailable
+    get = cancel = call = _unavailable
 
     async def extended_card(self, headers: Mapping[str, str], *, tenant: str = "") -> Json | None:  # noqa: ARG002
         """Returns None, so that the front proxies the request to a sidecar that has an agent."""
@@ -146,11 +151,13 @@ class GroupLink:
             return unavailable(self.reason)
         return await forward(self._http(), method, path, headers, body)
 
-    async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
-        """Probes a sidecar of the group, which then probes its agent; its corrected card arrives only later."""
-        if self._url and self.card is not None and binding:
-            for interface in await undeclared_versions(self._http(), self.card, binding, headers):
-                self.card = add_interface(self.card, interface, preferred=False)
+    def translates(self, binding: str, version: str) -> bool:  # noqa: ARG002
+        """Returns False: the sidecar that is passed a request translates it, if need be."""
+        return False
+
+    async def relay(self, *_arguments: object) -> RunEnd:
+        """Fails as at an agent that is down."""
+        return RunEnd(EndKind.REFUSED, _ABSENT)
 
     async def refuses_anonymous(self) -> bool | None:
         """Returns whether the group's agent refuses a GetTask without credentials; None if that is unclear."""
@@ -163,10 +170,13 @@ class GroupLink:
         if view.interface.binding == GRPC:
             return None
         # A sidecar that authenticates callers itself answers this one with 503, so a refusal is the agent's.
-        found = await probe(self._http(), view, {CALLER: "anonymous"})
-        if found.end is not None and found.end.refuses_caller:
-            return True
-        return False if found.grade is ProbeGrade.YES else None
+        binding = HttpBinding(self._http(), view, await wire_format_for(view.interface))
+        with suppress(TimeoutError):
+            async with fair_timeout(self._settings.card_timeout_s):
+                end = await binding.call("GetTask", view.with_tenant({"id": str(uuid4())}), {CALLER: "anonymous"})
+            if isinstance(end, RunEnd) and (end.refuses_caller or NO_SUCH_TASK_TEXT.search(end.detail)):
+                return end.refuses_caller
+        return None
 
     def _http(self) -> AgentHttpClient:
         url = self._url

@@ -6,15 +6,19 @@ its length, last event id and preconditions.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
-from urllib.parse import unquote_plus
+from urllib.parse import unquote_plus, urlsplit
 
 from bridge.a2a.protocol import legacy
 from bridge.a2a.protocol.dialect import EXTENSIONS_HEADER, V03, V10, VERSION_HEADER
 from bridge.a2a.protocol.extension import URI as DURABILITY
+from bridge.a2a.protocol.routes import ROUTE
 from sidecar.base.net.headers import HOP_BY_HOP, end_to_end
 from sidecar.base.responses import QUERY, HeaderPairs
 
+_DOMAIN = re.compile(r".+\.[a-z][\w-]*\.?")
+_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 #: Request headers that the sidecar sets itself or that apply only to the client's request to the sidecar.
 _NOT_FORWARDED = frozenset(
     {
@@ -34,7 +38,12 @@ _NOT_FORWARDED = frozenset(
         "a2a-version",
         "a2a-extensions",
         "x-a2a-extensions",
+        "content-digest",
+        "content-md5",
+        "digest",
+        "idempotency-key",
         QUERY,
+        ROUTE,
     }
 )
 #: Describe the agent's server or its copy of the body; the sidecar's response has its own.
@@ -44,6 +53,7 @@ _OF_THE_SERVER = HOP_BY_HOP | {
     "x-powered-by",
     "alt-svc",
     "content-length",
+    "content-encoding",
     "content-range",
     "content-location",
     "accept-ranges",
@@ -55,8 +65,6 @@ _OF_THE_SERVER = HOP_BY_HOP | {
     "x-accel-buffering",
     "preference-applied",
 }
-#: Kept only together with the body that they describe.
-_OF_THE_BODY = frozenset({"content-type", "content-encoding"})
 #: Response headers that add nothing to the sidecar's own, so they are not worth a journal entry.
 _DEFAULT_HEADERS = frozenset(
     {("cache-control", "no-cache"), ("cache-control", "no-store"), ("vary", "Accept-Encoding")}
@@ -100,6 +108,30 @@ def request_headers(
     return sent
 
 
+def relayed_headers(pairs: Iterable[tuple[str, str]], origin: str) -> list[tuple[str, str]]:
+    """Returns the headers of a client's own request as the agent at ``origin`` gets them.
+
+    They keep the client's ``Host``, unless the agent's name may select it among the virtual hosts of a server.
+    """
+    name = urlsplit(origin).hostname or ""
+    is_virtual = origin.startswith("https:") or _DOMAIN.fullmatch(name) is not None
+    relayed = end_to_end(pairs, "expect", QUERY, ROUTE)
+    if not is_virtual:
+        return relayed
+    has_forwarded_host = any(key.lower() == "x-forwarded-host" for key, _ in relayed)
+    others = [pair for pair in relayed if pair[0].lower() != "host"]
+    return others + [
+        ("x-forwarded-host", text) for key, text in relayed if key == "host" and not has_forwarded_host
+    ]
+
+
+def relayed_response_headers(raw: Iterable[tuple[bytes, bytes]], *others: str) -> list[tuple[bytes, bytes]]:
+    """Returns the end-to-end headers of the agent's response as it wrote them. The sidecar's server adds a date."""
+    pairs = ((name.decode("latin-1"), value.decode("latin-1")) for name, value in raw)
+    kept = end_to_end((pair for pair in pairs if printable(pair[1])), "date", *others)
+    return [(name.encode("latin-1"), value.encode("latin-1")) for name, value in kept]
+
+
 def response_headers(raw: Iterable[tuple[bytes, bytes]], origin: str, *, with_body: bool = False) -> HeaderPairs:
     """Returns the headers of an agent's response that its client should see.
 
@@ -111,7 +143,7 @@ def response_headers(raw: Iterable[tuple[bytes, bytes]], origin: str, *, with_bo
     forwarded = []
     for name, value in end_to_end((key.decode("latin-1").lower(), text.decode("latin-1")) for key, text in raw):
         if name in _OF_THE_SERVER or (
-            not with_body and (name in _OF_THE_BODY or (name, value) in _DEFAULT_HEADERS)
+            not with_body and (name == "content-type" or (name, value) in _DEFAULT_HEADERS)
         ):
             continue
         if printable(value):
@@ -132,4 +164,4 @@ def query_for(endpoint: str, headers: Mapping[str, str]) -> str:
 
 def printable(value: str) -> bool:
     """Returns whether a header value is free of control characters, which could inject another header."""
-    return not any((char < " " and char != "\t") or char == "\x7f" for char in value)
+    return _CONTROL.search(value) is None

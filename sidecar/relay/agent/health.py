@@ -9,7 +9,7 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 
 from sidecar.base.errors import AgentBusy, AgentError, AgentRefuses, AgentTimeout, AgentUnavailable
@@ -18,10 +18,9 @@ from sidecar.base.records import Json
 from sidecar.base.telemetry.context import PLAIN
 from sidecar.base.util.background import backoff, wait_for_event
 from sidecar.relay.agent.address import CardView, UnusableCard, without_queries
-from sidecar.relay.agent.card import CardSearch, FoundCard
+from sidecar.relay.agent.card import CardSearch
 from sidecar.relay.agent.client import AgentHttpClient
 from sidecar.relay.agent.endpoint import Endpoint
-from sidecar.relay.agent.fallback import is_unrecognised
 from sidecar.relay.agent.responses import CONNECTION_REFUSED
 
 log = logging.getLogger(__name__)
@@ -105,7 +104,9 @@ class AgentMonitor:
         async with self._read_lock:
             began = time.monotonic()
             try:
-                chosen = await self._choose(await self._search.find())
+                found, chosen = await self._search.find(), self.chosen
+                if chosen is None or not chosen.update(found):
+                    chosen = Endpoint(self._http, found)
                 if self._unreached and not await self._is_reachable(chosen.view):
                     url = without_queries(self._http.settings.endpoint or chosen.view.interface.url)
                     raise AgentUnavailable(f"the agent's card is readable, but {url} accepts no connections")
@@ -128,10 +129,9 @@ class AgentMonitor:
                 self._gain(chosen)
             return self.ready
 
-    async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
-        """Probes for versions of a binding that the card does not offer; see ``AgentSide``."""
-        if self.chosen is not None and self.ready:
-            await self.chosen.offer(binding, headers)
+    def translates(self, binding: str, version: str) -> bool:
+        """See ``Endpoint.translates``."""
+        return self.chosen is not None and self.chosen.translates(binding, version)
 
     def own_headers(self) -> dict[str, str]:
         """Returns the headers for a probe that is not made for a client."""
@@ -141,12 +141,10 @@ class AgentMonitor:
         return {}
 
     def on_run_end(self, end: RunEnd) -> None:
-        """Triggers a new check if a request's end suggests that the agent is gone or its endpoint has changed."""
+        """Triggers a new check if a request's end suggests that the agent is gone."""
         if end.kind in _RECHECK_AFTER:
             self._unreached |= end.kind is EndKind.REFUSED
             self._recheck.set()
-        elif self.chosen is not None and is_unrecognised(end):
-            self.chosen.schedule_probe()
 
     def watch_work(self, has_work: Callable[[], bool]) -> None:
         """Sets ``AgentHttpClient.has_work``. An idle agent that accepts no connection leaves tasks to others."""
@@ -165,22 +163,6 @@ class AgentMonitor:
         """Returns whether the agent is known to serve as before, so that its card need not be read."""
         return False
 
-    async def _choose(self, found: FoundCard) -> Endpoint:
-        if self.chosen is not None and self.chosen.update(found):
-            return self.chosen
-        chosen = Endpoint(self._http, found, self._apply_correction)
-        if chosen.needs_probe:
-            await chosen.examine(self.own_headers())
-        return chosen
-
-    def _apply_correction(self) -> None:
-        """Applies a probe's correction of the card or of the chosen interface."""
-        if self.chosen is not None:
-            changed, self._view = self.chosen.card != self.card, self.chosen.view
-            self.card = self.chosen.card
-            if changed and self.ready:
-                self._on_change()
-
     def _gain(self, chosen: Endpoint) -> None:
         self.chosen, self.fault, card, view = chosen, None, chosen.card, chosen.view
         changed = not self.ready or card != self.card
@@ -195,8 +177,7 @@ class AgentMonitor:
         lost, self.ready, self.reason = self.ready, False, reason
         if CONNECTION_REFUSED in reason:
             self._note_process_end(time.time_ns() // 1_000_000)
-        if self.chosen is not None:
-            self.chosen.on_restart()
+        self._http.redirects.forget()  # another program may come back
         if kind != self._last_logged:  # log once per kind of failure
             self._last_logged = kind
             self._report_loss(reason, kind)

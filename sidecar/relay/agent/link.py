@@ -17,12 +17,10 @@ from functools import partial
 from importlib import import_module
 from typing import Any
 
-from bridge.a2a.cards.labels import JSONRPC
 from bridge.a2a.protocol.dialect import COMPLETED, V03, state_of
 from bridge.a2a.protocol.faults import refusal_object
-from bridge.a2a.protocol.push_config import of_agent
-from bridge.a2a.reconciliation.shown import history_contains
-from bridge.calls.identity.attribution import POLL_HEADER, RUN_HEADER, untagged
+from bridge.a2a.protocol.routes import ROUTE, Route, own_tenant
+from bridge.calls.identity.attribution import POLL_HEADER, RUN_HEADER
 from sidecar.base.errors import (
     AgentBusy,
     AgentError,
@@ -34,6 +32,7 @@ from sidecar.base.errors import (
     AgentUnavailable,
     RpcError,
 )
+from sidecar.base.exchange import Relayed
 from sidecar.base.ports import AgentRun, EndedRun, EndKind, Gauge, Probe, RunEnd
 from sidecar.base.records import Json
 from sidecar.base.resources.limits import AdaptiveTimeouts
@@ -45,158 +44,65 @@ from sidecar.host.agent_side.listeners import Effort, effort_of, has_young_child
 from sidecar.relay.agent.address import AgentAddress, CardView, loopback_port
 from sidecar.relay.agent.binding import Binding
 from sidecar.relay.agent.client import AgentHttpClient, AgentSettings, gauges
-from sidecar.relay.agent.dialects import CARD, LIST, RECEIVERS, wire_format_for
-from sidecar.relay.agent.endpoint import TASK_NOT_FOUND, ProbeGrade, code_of, grade_probe
-from sidecar.relay.agent.fallback import FallbackBinding
+from sidecar.relay.agent.dialects import CARD, wire_format_for
 from sidecar.relay.agent.health import AgentMonitor
 from sidecar.relay.agent.http_binding import HttpBinding
 from sidecar.relay.agent.passthrough import ProxiedResponse, forward
 from sidecar.relay.agent.poll import PendingCall, PollRun
-from sidecar.relay.agent.responses import FAULTS, PARSE_ERROR, run_end_for_error
+from sidecar.relay.agent.responses import FAULTS, is_unrecognised, run_end_for_error
 
 log = logging.getLogger(__name__)
 
 
-# -----------------------------------------------------------------------------------------------------------------
-# Falls back to SendMessage for an agent that declares streaming but does not stream.
-#
-# The sidecar turns a client's blocking call into a streaming one, to journal progress. If that fails where the
-# client's own call would have worked, the sidecar makes the client's call, unless the agent may have done the
-# work.
-
-
-NO_WORK_WITHIN_S = 2.0
-"""An empty stream that stayed open for longer may have done the work."""
-
-_UNSUPPORTED_CODES = frozenset({-32601, -32004})
-_UNSUPPORTED_STATUSES = frozenset({404, 405, 406, 501})
-_UNSUPPORTED_TEXT = re.compile(
-    r"(?i)NotImplementedError\W*\Z|NotImplementedError.{0,60}stream|not support stream"
-    r"|stream[^.]{0,40}\bnot (yet )?(implemented|supported|found)"
-    r"|(unsupported|unknown|invalid) method\W+\w*\W?stream"
-)
-_MAY_HAVE_RUN = (
-    "the agent's stream was empty, and the agent may have done the work, so the message was not sent again; "
-    "later blocking calls will not use streaming"
-)
-
-
-class StreamingSupport:
-    """The observed streaming behaviour of one agent.
-
-    Attributes:
-        works: True once a stream has carried an event, False once the fallback was needed, otherwise None.
-        suspect: a streaming request got a bare HTTP 500 before any stream had worked.
-        keeps_tasks: False once GetTask has turned out not to be implemented.
-        conforms: the result of the probe for an unknown task; None before it.
-    """
-
-    def __init__(self) -> None:
-        self.works: bool | None = None
-        self.suspect = False
-        self.keeps_tasks = True
-        self.conforms: bool | None = None
-
-    def serves_blocking_calls(self, *, durable: bool) -> bool:
-        """Whether a stream may stand in for a blocking call. A durable agent needs one for its checkpoints."""
-        doubtful = not self.keeps_tasks or (self.suspect and not self.works)
-        return self.works is not False and (durable or not doubtful)
-
-
-class StreamOrSend:
-    """A streamed run that is replaced by another if the agent turns out not to stream.
+class SecondTry:
+    """A run that is replaced by another if the agent does not recognise its request, and so has done no work.
 
     Args:
-        run: the streaming request.
-        support: updated with the outcome.
-        find: follows the task that the empty stream has started after all; returns None if it finds none.
-        send: makes the client's own call; None if the client asked for a stream itself.
+        second: starts the other run.
+        on_accepted: called when that has brought an event.
     """
 
     def __init__(
-        self,
-        run: AgentRun,
-        support: StreamingSupport,
-        find: Callable[[], Awaitable[AgentRun | None]],
-        send: Callable[[], AgentRun] | None,
+        self, run: AgentRun, second: Callable[[], Awaitable[AgentRun]], on_accepted: Callable[[], object] = bool
     ) -> None:
-        self._run, self._support, self._find, self._send = run, support, find, send
-        self._started = time.monotonic()
-        self._closed = False
-        self.end: RunEnd | None = None
+        self._run, self._second, self._on_accepted = run, second, on_accepted
+        self._is_closed = False
+
+    @property
+    def end(self) -> RunEnd | None:
+        """How the last request has ended."""
+        return self._run.end
 
     async def batches(self) -> AsyncIterator[list[Json]]:
-        """Yields the stream's event batches, or those of the replacement run if the agent does not stream."""
-        try:
-            async for batch in self._batches():
-                yield batch
-        finally:
-            self.end = self.end or RunEnd(EndKind.CLOSED)
-
-    async def _batches(self) -> AsyncIterator[list[Json]]:
+        """Yields the batches of the run that the agent has accepted."""
+        has_events = False
         async for batch in self._run.batches():
-            self._support.works = True
+            has_events = True
             yield batch
-        end = self._run.end
-        if end is not None and end.status == 500 and end.error is None and self._support.works is None:
-            # The work itself may have failed, so this message is not sent again; a retry avoids the stream.
-            self._support.suspect = True
-        if self._support.works or self._send is None or end is None or not (end.empty or _is_refused(end)):
-            self.end = end
+        if has_events or self._is_closed or not is_unrecognised(self._run.end):
             return
-        slow = end.empty and time.monotonic() - self._started > NO_WORK_WITHIN_S
-        found = await self._find() if end.empty else None
-        if found is None and slow:
-            if end.kind is EndKind.CLEAN:
-                self._support.works, end = False, RunEnd(EndKind.MALFORMED, _MAY_HAVE_RUN)
-            self.end = end
-            return
-        if found is None and self._closed:
-            return
-        self._run = found or self._send()
-        if self._closed:
+        self._run = await self._second()
+        if self._is_closed:
             await self._run.close()
         async for batch in self._run.batches():
-            if self._support.works is None:
-                self._support.works = False
-                log.warning("the agent declares streaming but does not stream: blocking calls now use SendMessage")
+            self._on_accepted()
             yield batch
-        # A refused connection must not hide that the first request may have been received.
-        refused = self._run.end is not None and self._run.end.kind is EndKind.REFUSED
-        self.end = RunEnd(EndKind.BROKEN, end.detail) if refused else self._run.end
 
     async def close(self) -> None:
         """Ends the current request and releases its connection."""
-        self._closed = True
-        self.end = self.end or self._run.end or RunEnd(EndKind.CLOSED)
+        self._is_closed = True
         await self._run.close()
-
-
-def _is_refused(end: RunEnd) -> bool:
-    """Whether the agent says that it has no streaming method."""
-    if end.kind not in (EndKind.HTTP_FAILURE, EndKind.RPC_FAILURE):
-        return False
-    if end.status == 400 and (end.error or {}).get("code") == PARSE_ERROR:
-        return True  # the answer of some servers to any method that their schema lacks
-    by_code = end.error.get("code") in _UNSUPPORTED_CODES if end.error else end.status in _UNSUPPORTED_STATUSES
-    return by_code or _UNSUPPORTED_TEXT.search(end.detail[:1024]) is not None
-
-
-# -----------------------------------------------------------------------------------------------------------------
-# The agent link.
 
 
 FROZEN_S = 30.0
 """A keeper that is as silent as its agent for this long is in a paused container."""
-_NOT_CANCELABLE = -32002
+TASK_NOT_FOUND, _NOT_CANCELABLE = -32001, -32002
+_UNSUPPORTED_CODES = {-32601, -32004}
 _INT32_MAX = 2**31 - 1
 _NO_ROUTE = {405, 501}
 _INVALID_REQUEST = {-32700, -32600, -32602, -32005, -32008, -32009}
 _NOT_IMPLEMENTED = re.compile(r"(?i)not ?implemented")
-_NO_RECEIVERS = {TASK_NOT_FOUND, -32003, *_UNSUPPORTED_CODES}
 _MAY_FOLLOW_CRASH = {TASK_NOT_FOUND, -32603}
-_CARDS_MAX = 8
-_PAGES_MAX = 20
 
 
 class HttpAgentLink(AgentMonitor):
@@ -219,8 +125,7 @@ class HttpAgentLink(AgentMonitor):
         super().__init__(AgentHttpClient(self._address_of(url, settings), settings), on_change)
         self._settings, self.side = settings, AgentSideClient()
         self._deadlines = AdaptiveTimeouts(settings.call_timeout_s)
-        self._bindings: dict[CardView, Binding] = {}
-        self._streams = StreamingSupport()
+        self._channels: dict[CardView, Binding] = {}  # of gRPC
         self._shows_tasks: bool | None = None  # whether a poll has ever found its task; None before the first
         self._grpc: Any = None  # the ``grpc_binding`` module, imported on first use
 
@@ -235,7 +140,8 @@ class HttpAgentLink(AgentMonitor):
         headers: Mapping[str, str] | None = None,
         unary: Json | None = None,
         *,
-        probes: bool = False,
+        relayed: Relayed | None = None,
+        needs_events: bool = False,
     ) -> AgentRun:
         """Sends a message. The request is under way when this returns, and the run yields its answer.
 
@@ -243,73 +149,42 @@ class HttpAgentLink(AgentMonitor):
             params: SendMessageRequest (message, configuration, metadata) with the agent's own ids.
             headers: the client's end-to-end headers, including ``A2A-Extensions``.
             unary: the parameters of the client's SendMessage call; None if the client asked for a stream.
-            probes: first find out whether the agent is fit for a stream in place of that call.
+            relayed: the client's own request, which is sent unless the agent lacks its version or its method.
+            needs_events: a webhook waits for each event, so that a stream is tried even for that call.
         """
-        view, task_headers = await self._present(), TaskHeaders.wrap(headers)
-        if view is None:
+        task_headers = TaskHeaders.wrap(headers)
+        if (view := await self._view_for(task_headers)) is None or (chosen := self.chosen) is None:
             return EndedRun(RunEnd(EndKind.REFUSED, self.reason))
-        binding, params = await self._binding(view), view.with_tenant(params)
-        tenant = params.get("tenant") or ""
 
-        def send() -> AgentRun:
-            request = view.with_tenant(unary or _not_waiting(view, params))
-            return self._poll(view, binding.call("SendMessage", request, task_headers), task_headers, tenant)
+        async def send(view: CardView, relayed: Relayed | None = None) -> AgentRun:
+            binding, request = await self._binding(view, relayed), unary or _not_waiting(view, params)
+            first = binding.call("SendMessage", view.with_tenant(request), task_headers)
+            return self._poll(view, first, task_headers, params.get("tenant") or "", may_subscribe=view.streaming)
 
-        is_doubted = unary is not None and not self._streams.serves_blocking_calls(durable=view.durable)
-        if probes and unary is not None and view.streaming and not (view.durable or is_doubted):
-            is_doubted = not await self._conforms(view, tenant, task_headers)
-        if is_doubted or not view.streaming:
-            return send()
-        run = binding.stream("SendStreamingMessage", params, task_headers, self.on_run_end)
-        if self._streams.works:
-            return run
-        return StreamOrSend(
-            run, self._streams, partial(self._find, view, params, task_headers), send if unary else None
-        )
+        async def stream(view: CardView, relayed: Relayed | None = None) -> AgentRun:
+            binding = await self._binding(view, relayed)
+            return binding.stream("SendStreamingMessage", view.with_tenant(params), task_headers, self.on_run_end)
 
-    async def _conforms(self, view: CardView, tenant: str, headers: Mapping[str, str]) -> bool:
-        """Returns whether the agent denies an unknown task as the SDKs do.
-
-        An SDK runs one executor for both kinds of call. Another server has its own code for each, and its stream
-        may skip the store, or not be A2A at all.
-        """
-        if self._streams.conforms is None and view.interface.binding == JSONRPC:
-            task, view = str(uuid.uuid4()), self.chosen.current(view) if self.chosen else view
-            params = view.with_tenant(_task_params(task, tenant))
-            # Without fallbacks, since a missing GetTask must not change the interface for the message.
-            binding = HttpBinding(self._http, view, await wire_format_for(view.interface))
-            try:
-                async with fair_timeout(self._settings.call_timeout_s):
-                    answer = await binding.call("GetTask", params, untagged(headers))
-            except TimeoutError:
-                return False
-            if not isinstance(answer, RunEnd):
-                self._streams.conforms = answer.get("id") != task
-            elif answer.status == 404 and code_of(answer) is None and self.chosen and not self.chosen.proven:
-                return False  # the card may name a wrong path, which the client's own call corrects
-            elif (grade := grade_probe(JSONRPC, task, answer)) is not ProbeGrade.UNKNOWN and not answer.busy:
-                self._streams.conforms = grade < ProbeGrade.LIKELY or code_of(answer) == TASK_NOT_FOUND
-        return self._streams.conforms is not False
-
-    async def _find(self, view: CardView, params: Json, headers: Mapping[str, str]) -> AgentRun | None:
-        """Polls the task that the agent has started for this message, if the agent lists one."""
-        message, tenant = params["message"], params.get("tenant") or ""
-        if view.interface.version == V03:
-            return None  # 0.3 has no ListTasks
-        with suppress(AgentError, AttributeError, KeyError, TypeError):  # the list may have any shape
-            page = await self._call(LIST, {"tenant": tenant} if tenant else {}, headers, set()) or {}
-            for task in page["tasks"]:
-                if history_contains(task, {"message": message}):
-                    first = self._call_with_timeout(view, "GetTask", _task_params(task["id"], tenant), headers)
-                    return self._poll(view, first, headers, tenant)
-        return None
+        if unary is not None and view.streaming and (view.durable or needs_events):
+            return SecondTry(await stream(view), partial(send, view))
+        is_at_card = own_tenant(params.get("tenant") or "") == (params.get("tenant") or "")
+        if unary is None and not view.streaming and is_at_card:
+            return await send(view)  # the sidecar's card has offered the stream
+        call = stream if unary is None else send
+        if relayed is None or ROUTE not in task_headers:
+            return await call(view)
+        route = Route.parse(task_headers[ROUTE])
+        if not (is_at_card and chosen.translates(route.binding, route.version)):
+            return await call(chosen.view_of(route, as_sent=True), relayed)
+        as_sent = partial(call, chosen.view_of(route, as_sent=True), relayed)  # in case the card is wrong
+        return SecondTry(await call(view), as_sent, partial(chosen.accepted.add, (route.binding, route.version)))
 
     async def subscribe(
         self, agent_task: str, headers: Mapping[str, str] | None = None, *, tenant: str = ""
     ) -> AgentRun:
         """Follows a live run, starting with its current Task."""
-        view, task_headers = await self._present(), TaskHeaders.wrap(headers)
-        if view is None:
+        task_headers = TaskHeaders.wrap(headers)
+        if (view := await self._view_for(task_headers)) is None:
             return EndedRun(RunEnd(EndKind.REFUSED, self.reason))
         binding, params = await self._binding(view), view.with_tenant(_task_params(agent_task, tenant))
         if view.streaming:
@@ -329,7 +204,7 @@ class HttpAgentLink(AgentMonitor):
         params = _task_params(agent_task, tenant) | ({} if history else {"historyLength": 0})
         task = await self._call("GetTask", params, headers, {TASK_NOT_FOUND})
         lacks_history = history and task and not task.get("history") and state_of({"task": task}) == COMPLETED
-        if lacks_history and (view := await self._present()) is not None and view.interface.version == V03:
+        if lacks_history and (view := await self._view_for(headers)) is not None and view.interface.version == V03:
             # The JavaScript SDK 0.3 shows a history only if it is given a length. Other servers limit that.
             whole = await self.call("GetTask", params | {"historyLength": _INT32_MAX}, headers)
             return task if isinstance(whole, RunEnd) else whole
@@ -376,27 +251,6 @@ class HttpAgentLink(AgentMonitor):
         url = address.host_with_port_of(view.interface.url) if view and over_grpc else address.origin
         return loopback_port(url)
 
-    async def receivers(self, agent_task: str, headers: Mapping[str, str], *, tenant: str = "") -> dict[str, Json]:
-        """Returns the agent's own webhooks for a task, by id, without secrets. Raises the errors of ``get``."""
-        found, params = dict[str, Json](), _task_params(agent_task, tenant, "taskId")
-        for _ in range(_PAGES_MAX):
-            page = await self._call(RECEIVERS, params, headers, _NO_RECEIVERS) or {}
-            found |= of_agent(page, agent_task)
-            if not page.get("nextPageToken"):
-                return found
-            params["pageToken"] = str(page["nextPageToken"])
-        raise AgentError(f"{RECEIVERS}: more than {_PAGES_MAX} pages")
-
-    async def delete_receiver(
-        self, agent_task: str, id_: str, headers: Mapping[str, str], *, tenant: str = ""
-    ) -> None:
-        """Deletes one of the agent's own webhooks. Raises the errors of ``get``."""
-        params = {**_task_params(agent_task, tenant, "taskId"), "id": id_}
-        with suppress(AgentError):  # success may be null, {} or empty, so check the list instead
-            await self._call("DeleteTaskPushNotificationConfig", params, headers, _NO_RECEIVERS)
-        if id_ in await self.receivers(agent_task, headers, tenant=tenant):
-            raise AgentError(f"the agent still has push notification configuration {id_!r} of task {agent_task}")
-
     async def extended_card(self, headers: Mapping[str, str], *, tenant: str = "") -> Json | None:
         """Returns the extended card for the caller that sent these headers.
 
@@ -404,7 +258,7 @@ class HttpAgentLink(AgentMonitor):
             RpcError: the agent refuses the request.
             AgentError: the agent gives no usable answer.
         """
-        if (view := await self._present()) is None:
+        if (view := await self._view_for(headers)) is None:
             raise AgentUnavailable(self.reason)
         answer = await self._call_with_timeout(view, CARD, {"tenant": tenant} if tenant else {}, headers)
         if not isinstance(answer, RunEnd):
@@ -462,7 +316,7 @@ class HttpAgentLink(AgentMonitor):
 
     async def close(self) -> None:
         """Closes every connection. Close the runs first."""
-        for binding in self._bindings.values():
+        for binding in self._channels.values():
             await binding.close()
         await self._http.close()
 
@@ -472,32 +326,26 @@ class HttpAgentLink(AgentMonitor):
             return False
         return await (await self._binding(view)).is_reachable()
 
-    async def _present(self) -> CardView | None:
+    async def _view_for(self, headers: Mapping[str, str] | None) -> CardView | None:
+        """Returns the interface for a request: its client's, if the headers name one. None without a card."""
         if self._view is None:
             await self.refresh()
-        return self._view
+        route = (headers or {}).get(ROUTE)
+        return self.chosen.view_of(Route.parse(route)) if route and self.chosen else self._view
 
-    async def _binding(self, view: CardView) -> Binding:
-        """Returns the binding for a card. Runs that started under an earlier card keep their binding."""
-        chosen = self.chosen
-        view = chosen.current(view) if chosen else view
-        over_grpc = view.interface.binding.upper() == "GRPC"
-        if over_grpc and self._grpc is None:
+    async def _binding(self, view: CardView, relayed: Relayed | None = None) -> Binding:
+        if view.interface.binding.upper() != "GRPC":
+            return HttpBinding(self._http, view, await wire_format_for(view.interface), relayed)
+        if self._grpc is None:
             self._grpc = await asyncio.to_thread(import_module, "sidecar.relay.agent.grpc_binding")
-        binding = self._bindings.get(view)
-        if binding is None:
-            if len(self._bindings) >= _CARDS_MAX:
-                await self._bindings.pop(next(iter(self._bindings))).close()
-            if over_grpc:
-                binding = self._grpc.GrpcBinding(self._http, view)
-            else:
-                binding = HttpBinding(self._http, view, await wire_format_for(view.interface))
-            self._bindings[view] = binding
-        if chosen is None or chosen.proven or over_grpc or view != chosen.view:
-            return binding
-        return FallbackBinding(self._http, chosen, view, binding)
+        if view not in self._channels:
+            self._channels[view] = self._grpc.GrpcBinding(self._http, view)
+        return self._channels[view]
 
-    def _poll(self, view: CardView, first: PendingCall, headers: Mapping[str, str], tenant: str) -> PollRun:
+    def _poll(
+        self, view: CardView, first: PendingCall, headers: Mapping[str, str], tenant: str, *,
+        may_subscribe: bool = False,
+    ) -> PollRun:  # fmt: skip
         interval = (self._settings.poll_min_s, self._settings.poll_max_s)
         began, refused_at, was_shown = time.monotonic(), self.refused_at, False
         headers = {**headers, POLL_HEADER: "1"} if RUN_HEADER in headers else headers
@@ -515,7 +363,9 @@ class HttpAgentLink(AgentMonitor):
                 return RunEnd(EndKind.BROKEN, f"the agent no longer shows the task: {answer.detail}")
             return answer
 
-        return PollRun(first, get_task, interval, self._process_ended, self.on_run_end)
+        return PollRun(
+            first, get_task, interval, self._process_ended, self.on_run_end, may_subscribe=may_subscribe
+        )
 
     async def _may_have_restarted(self, within_s: float) -> bool:
         """Returns whether a restart may explain why a task's first poll fails. An agent may also keep no tasks."""
@@ -531,7 +381,7 @@ class HttpAgentLink(AgentMonitor):
             AgentUnavailable: the agent's card has never been read.
             AgentTimeout: no answer within the call timeout.
         """
-        if (view := await self._present()) is None:
+        if (view := await self._view_for(headers)) is None:
             raise AgentUnavailable(self.reason)
         if method in ("GetTask", "ListTasks") and RUN_HEADER not in (headers or {}):
             headers = {**(headers or {}), POLL_HEADER: "1"}
@@ -542,6 +392,20 @@ class HttpAgentLink(AgentMonitor):
             answer = await self._call_with_timeout(view, method, params, headers)
         if isinstance(answer, RunEnd):
             self.on_run_end(answer)
+        return answer
+
+    async def relay(self, method: str, relayed: Relayed, headers: Mapping[str, str]) -> Json | RunEnd:
+        """Sends a client's own request for a unary operation once, and returns its result or its failure."""
+        if self.chosen is None or not self.ready:
+            return RunEnd(EndKind.REFUSED, self.reason)
+        binding = await self._binding(self.chosen.view_of(Route.parse(headers[ROUTE]), as_sent=True), relayed)
+        answer = await binding.call(
+            method, {}, {**headers, POLL_HEADER: "1"} if method != "CancelTask" else headers
+        )
+        if isinstance(answer, RunEnd):
+            self.on_run_end(answer)
+        elif relayed.tap is not None:
+            relayed.tap.has_result = True
         return answer
 
     async def _call(
@@ -562,8 +426,6 @@ class HttpAgentLink(AgentMonitor):
             answer.error.get("code") in _UNSUPPORTED_CODES if answer.error else answer.status in _NO_ROUTE
         ):
             kind = AgentLacksOperation
-            if method == "GetTask":
-                self._streams.keeps_tasks = False
         elif kind is AgentError and _is_rejection(answer):
             kind = AgentRejects
         raise kind(f"{method}: {answer.kind}{status}: {answer.detail}").with_response(answer.response)
@@ -605,6 +467,6 @@ def _not_waiting(view: CardView, params: Json) -> Json:
     return {**params, "configuration": {**params.get("configuration", {}), "returnImmediately": True}}
 
 
-def _task_params(agent_task: str, tenant: str, member: str = "id") -> Json:
+def _task_params(agent_task: str, tenant: str) -> Json:
     """Returns the parameters that identify one of the agent's tasks."""
-    return {member: agent_task, "tenant": tenant} if tenant else {member: agent_task}
+    return {"id": agent_task, "tenant": tenant} if tenant else {"id": agent_task}

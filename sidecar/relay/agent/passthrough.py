@@ -14,17 +14,15 @@ import orjson
 from multidict import CIMultiDict
 
 from sidecar.base.errors import AgentError
-from sidecar.base.net.headers import end_to_end, header_text
+from sidecar.base.exchange import RawHeaders
+from sidecar.base.net.headers import header_text
 from sidecar.base.responses import CALLER
-from sidecar.relay.agent.client import AgentHttpClient
-from sidecar.relay.agent.headers import printable
+from sidecar.relay.agent.client import AUTOMATIC, AgentHttpClient
+from sidecar.relay.agent.headers import relayed_headers, relayed_response_headers
 from sidecar.relay.agent.responses import FAULTS, run_end_for_error
-
-RawHeaders = list[tuple[bytes, bytes]]
 
 _STATUSES = range(200, 600)
 _BODILESS = (204, 304)
-_AUTOMATIC = ("User-Agent", "Accept", "Accept-Encoding", "Content-Type")
 
 
 @dataclass(slots=True)
@@ -71,7 +69,7 @@ async def forward(
         The agent's response, or problem details (RFC 9457) if there is none.
     """
     pairs = [(header_text(name), header_text(value)) for name, value in headers]
-    sent = CIMultiDict(end_to_end(pairs, "host", "expect"))
+    sent = CIMultiDict(relayed_headers(pairs, http.address.origin))
     if CALLER in sent:
         for name, value in http.credentials_for(sent).items():
             sent.setdefault(name, value)
@@ -79,7 +77,7 @@ async def forward(
         sent.popall("Content-Length", None)
     try:
         response = await http.session.request(
-            method, http.url(path), headers=sent, data=body, skip_auto_headers=_AUTOMATIC, allow_redirects=False
+            method, http.url(path), headers=sent, data=body, skip_auto_headers=AUTOMATIC, allow_redirects=False
         )
     except aiohttp.ConnectionTimeoutError as fault:
         return _problem(504, "Gateway Timeout", f"no connection to the agent in time: {fault}")
@@ -89,12 +87,7 @@ async def forward(
     if response.status not in _STATUSES:
         response.close()
         return _problem(502, "Bad Gateway", f"the agent answered with the invalid HTTP status {response.status}")
-    pairs = [(header_text(name), header_text(value)) for name, value in response.raw_headers]
-    answered = end_to_end(pair for pair in pairs if printable(pair[1]))
-    passed_names = {name.lower() for name, _ in answered}
-    if response.status in _BODILESS:  # no body follows, so drop its length
-        passed_names.discard("content-length")
-    raw = [(name, value) for name, value in response.raw_headers if header_text(name).lower() in passed_names]
+    raw = relayed_response_headers(response.raw_headers, *["content-length"] * (response.status in _BODILESS))
     return ProxiedResponse(response.status, raw, _body(response), response, http.address.origin)
 
 

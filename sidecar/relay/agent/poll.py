@@ -44,6 +44,7 @@ class PollRun(Run):
         get_task: calls GetTask for an agent's task id; may raise AgentTimeout.
         interval_s: the shortest and longest polling interval. The interval grows while nothing changes.
         process_ended: ends a pause. ``get_task`` must then report the run's loss.
+        may_subscribe: the run ends once a poll has found its task, so that its owner subscribes to it.
     """
 
     def __init__(
@@ -53,8 +54,11 @@ class PollRun(Run):
         interval_s: tuple[float, float],
         process_ended: asyncio.Event,
         on_end: RunEndCallback,
+        *,
+        may_subscribe: bool = False,
     ) -> None:
         super().__init__(first, on_end)
+        self._may_subscribe = may_subscribe
         self._call, self._process_ended = get_task, process_ended
         self._shortest, self._longest = interval_s
 
@@ -74,6 +78,7 @@ class PollRun(Run):
                 ends, text, task = ends_stream(event), write(event), event.get("task", {}).get("id", "")
                 size, digest = len(text), sha256(text).digest()
                 del text
+                ends = ends or (self._may_subscribe and bool(last_digest))
                 if digest == last_digest:
                     delay = min(delay * _GROWTH, self._longest)
                 else:

@@ -42,6 +42,12 @@ _INTERNAL = -32603
 PARSE_ERROR = -32700
 NO_SUCH_TASK_TEXT = re.compile(r"task.{0,80}(not.?found|not exist|unknown)|(no such|unknown) task", re.IGNORECASE)
 _MALFORMED_CODES = (PARSE_ERROR, -32600, -32602)
+_UNRECOGNISED_CODES = (PARSE_ERROR, -32600, -32601, -32004, -32009)
+_UNRECOGNISED_STATUSES = (404, 405, 406, 415, 422, 501)
+_UNRECOGNISED_TEXT = re.compile(
+    r"(?i)NotImplementedError\W*\Z|NotImplementedError.{0,60}stream|not support stream"
+    r"|stream[^.]{0,40}\bnot (yet )?(implemented|supported|found)|(unsupported|unknown|invalid) method"
+)
 
 
 class UnsupportedRequest(ValueError):
@@ -115,6 +121,16 @@ def is_malformed(answer: Json | RunEnd | None) -> bool:
     return code in _MALFORMED_CODES or (answer.status in (400, 422) and code in (None, _INTERNAL, answer.status))
 
 
+def is_unrecognised(end: RunEnd | None) -> bool:
+    """Returns whether the agent has rejected a request before any work, for its method, version or path."""
+    if end is None or end.kind not in (EndKind.RPC_FAILURE, EndKind.HTTP_FAILURE):
+        return False
+    has_code = end.error is not None and not end.over_rest
+    by_code = (end.error or {}).get("code") in _UNRECOGNISED_CODES
+    by_status = not has_code and end.status in _UNRECOGNISED_STATUSES and not NO_SUCH_TASK_TEXT.search(end.detail)
+    return by_code or by_status or _UNRECOGNISED_TEXT.search(end.detail[:1024]) is not None
+
+
 def rpc_result(frame: Any) -> Any:
     """Returns the result object of a JSON-RPC answer, or a ``RunEnd`` if it has none."""
     if isinstance(frame, RunEnd):
@@ -155,27 +171,23 @@ def task_or_message(value: Json, layout: Layout) -> Json | RunEnd:
 
 
 def parse_events(
-    payloads: list[bytes], layout: Layout = Layout.V10, error_of: Callable[[Json], Json | None] = rpc_error
+    payload: bytes, layout: Layout = Layout.V10, error_of: Callable[[Json], Json | None] = rpc_error
 ) -> tuple[list[Json], RunEnd | None]:
-    """Reads the frames that one chunk of a stream carried, with or without their JSON-RPC envelope.
+    """Reads one frame of a stream, with or without its JSON-RPC envelope.
 
-    A frame that is not A2A, such as a heartbeat or ``[DONE]``, is skipped.
+    A frame that is not A2A, such as a heartbeat or ``[DONE]``, has no events.
 
     Args:
-        payloads: the data of each frame.
+        payload: the frame's data.
         layout: the JSON layout that the agent's interface declares.
         error_of: returns the JSON-RPC error in a frame, or None.
 
     Returns:
-        The events up to the first error or broken JSON object, and the ``RunEnd`` for that frame, if any.
+        Its events, or the ``RunEnd`` for an error or a broken JSON object.
     """
-    events: list[Json] = []
-    for each in payloads:
-        frame = decode(payload := each.removeprefix(RECORD_SEPARATOR))
-        if type(frame) is dict:
-            if (error := error_of(frame)) is not None:
-                return events, run_end_for_refusal(error)
-            events += read_events(frame["result"] if type(frame.get("result")) is dict else frame, layout)
-        elif isinstance(frame, RunEnd) and payload.lstrip().startswith(b"{"):
-            return events, frame
-    return events, None
+    frame = decode(payload := payload.removeprefix(RECORD_SEPARATOR))
+    if type(frame) is not dict:
+        return [], frame if isinstance(frame, RunEnd) and payload.lstrip().startswith(b"{") else None
+    if (error := error_of(frame)) is not None:
+        return [], run_end_for_refusal(error)
+    return [*read_events(frame["result"] if type(frame.get("result")) is dict else frame, layout)], None

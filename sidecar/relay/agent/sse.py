@@ -12,6 +12,10 @@ RECORD_SEPARATOR = b"\x1e"
 _BLANK = b" \t\r\n" + RECORD_SEPARATOR
 
 
+Piece = tuple[bytes, Frame]
+"""A frame's JSON text, which may be empty, and its bytes."""
+
+
 class BodyParser:
     """Splits the answer to a streaming request into frames: server-sent events, lines of JSON, or one document.
 
@@ -36,7 +40,7 @@ class BodyParser:
         """The bytes of the unfinished frame."""
         return self._sse.buffered + len(self._buffer)
 
-    def feed(self, chunk: bytes) -> list[bytes]:
+    def feed(self, chunk: bytes) -> list[Piece]:
         """Takes the next bytes and returns the frames that they complete."""
         if self.is_sse:
             return self._events(chunk)
@@ -51,14 +55,15 @@ class BodyParser:
                 return self._events(chunk)
         return self._lines() if self._is_lines is not False and b"\n" in chunk else []
 
-    def finish(self) -> bytes:
-        """Returns the frame that the end of the body completes, or b""."""
+    def finish(self) -> list[Piece]:
+        """Returns the frames that the end of the body completes."""
         if self.is_sse:
-            return b"".join(_data(self._sse.finish()))
-        return bytes(self._buffer.strip())
+            return _data(self._sse.finish())
+        rest = bytes(self._buffer)
+        return [(rest.strip(), Frame([rest]))] if rest else []
 
-    def _events(self, chunk: bytes) -> list[bytes]:
-        """Returns the data of the events that a chunk completes, up to the first that is too large."""
+    def _events(self, chunk: bytes) -> list[Piece]:
+        """Returns the events that a chunk completes, up to the first that is too large."""
         may_exceed = self._sse.buffered + len(chunk) > self._sizes.least
         frames = self._sse.feed(chunk)
         if may_exceed:
@@ -74,16 +79,16 @@ class BodyParser:
             self._sse, self._sse_excess = Splitter(), excess
         return bool(excess)
 
-    def _lines(self) -> list[bytes]:
-        whole, _, rest = bytes(self._buffer).rpartition(b"\n")
-        lines = [stripped for line in whole.split(b"\n") if (stripped := line.strip(_BLANK))]
-        if self._is_lines is None and lines:
-            self._is_lines = lines[0].startswith(b"{") and lines[0].endswith(b"}")
+    def _lines(self) -> list[Piece]:
+        *lines, rest = bytes(self._buffer).split(b"\n")
+        pieces = [(line.strip(_BLANK), Frame([line + b"\n"])) for line in lines]
+        if self._is_lines is None and (first := next((text for text, _ in pieces if text), b"")):
+            self._is_lines = first.startswith(b"{") and first.endswith(b"}")
         if not self._is_lines:
             return []
         self._buffer = bytearray(rest)
-        return lines
+        return pieces
 
 
-def _data(frames: list[Frame]) -> list[bytes]:
-    return [data for frame in frames if (data := frame.data) and not data.isspace()]
+def _data(frames: list[Frame]) -> list[Piece]:
+    return [(b"" if (data := frame.data).isspace() else data, frame) for frame in frames]

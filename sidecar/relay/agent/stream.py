@@ -19,17 +19,18 @@ import aiohttp
 from bridge.a2a.protocol import extension
 from bridge.a2a.protocol.dialect import INPUT_REQUIRED, final_of, state_of
 from sidecar.base.config.options import is_loopback
+from sidecar.base.exchange import ResponseTap
 from sidecar.base.ports import EndKind, RunEnd
 from sidecar.base.records import Json
 from sidecar.base.resources import memory
 from sidecar.base.resources.limits import SizeLimits
 from sidecar.base.resources.pacing import ReadPacer, take_turn
 from sidecar.relay.agent.binding import RunEndCallback
-from sidecar.relay.agent.client import encoding_problem, failure_of
+from sidecar.relay.agent.client import failure_of
 from sidecar.relay.agent.dialects import WireFormat, run_decoder
 from sidecar.relay.agent.pool import PooledResponse
 from sidecar.relay.agent.responses import FAULTS, excerpt, run_end_for_error
-from sidecar.relay.agent.sse import BodyParser
+from sidecar.relay.agent.sse import BodyParser, Piece
 
 T = TypeVar("T")
 
@@ -129,6 +130,7 @@ class StreamRun(Run):
         opening: sends the request and returns when the response headers arrive.
         wire_format: decodes the answer.
         pacer: batches its reads with those of other streams.
+        tap: gets the answer's bytes, if a client waits for them.
     """
 
     def __init__(
@@ -138,9 +140,10 @@ class StreamRun(Run):
         sizes: SizeLimits,
         on_end: RunEndCallback,
         pacer: ReadPacer,
+        tap: ResponseTap | None = None,
     ) -> None:
         super().__init__(opening, on_end)
-        self._wire_format = wire_format
+        self._wire_format, self._tap = wire_format, tap
         self._sizes, self._pacer = sizes, pacer
         self._first_frame = ""
 
@@ -151,10 +154,7 @@ class StreamRun(Run):
             self._ended = run_end_for_error(fault)
             return
         if not 200 <= response.status < 300:
-            self._ended = await failure_of(response, self._wire_format.refusal)
-            return
-        if (problem := encoding_problem(response)) is not None:
-            self._ended = problem
+            self._ended = await failure_of(response, self._wire_format.refusal, self._tap)
             return
         got_event = False
         async with aclosing(self._stream(response.content)) as streamed:
@@ -191,15 +191,17 @@ class StreamRun(Run):
                 if self._closed:
                     raise Closed from None
                 broken, chunk = run_end_for_error(fault), _unread_bytes(content)
-            payloads = parser.feed(chunk)
-            if not chunk and broken is None and (cut_off := parser.finish()):
-                payloads.append(cut_off)
-            cost = parser.buffered + sum([memory.json_cost(each, memory.REQUEST_COPIES) for each in payloads])
+            pieces, is_cut_off = parser.feed(chunk), False
+            if not chunk and broken is None:
+                pieces, is_cut_off = parser.finish(), True
+            if parser.is_sse and self._tap is not None:
+                self._tap.on_sse()
+            cost = parser.buffered + sum([memory.json_cost(text, memory.REQUEST_COPIES) for text, _ in pieces])
             await reservation.grow(cost)  # meanwhile the stream is not read, so the agent gets back-pressure
-            events, refusal = await run_decoder(self._wire_format.events, payloads, sum(map(len, payloads)))
-            if payloads and not self._first_frame:
-                self._first_frame = excerpt(payloads[0])
-            del payloads  # they may be large, and so may the events
+            events, refusal = await self._decode(pieces, is_cut_off=is_cut_off)
+            del pieces  # they may be large, and so may the events
+            if self._tap is not None and (refusal is not None or is_cut_off):
+                self._tap.on_end()
             if events:
                 yield events
             del events
@@ -217,6 +219,27 @@ class StreamRun(Run):
                 self._ended = broken or RunEnd(EndKind.CLEAN)
                 return
             await self._await_interval(content, parser, len(chunk))
+
+    async def _decode(self, pieces: list[Piece], *, is_cut_off: bool) -> tuple[list[Json], RunEnd | None]:
+        """Returns the frames' events, and the error that ends them, if any. The tap gets each frame."""
+        events, refusal, tap = list[Json](), None, self._tap
+        for text, frame in pieces:
+            found = list[Json]()
+            if text and refusal is None:
+                self._first_frame = self._first_frame or excerpt(text)
+                found, refusal = await run_decoder(self._wire_format.events, text, len(text))
+            if (
+                refusal is not None
+                and refusal.error is None
+                and tap is not None
+                and tap.is_open
+                and not is_cut_off
+            ):
+                refusal, tap.has_unparsed = None, True  # the client may be able to read it
+            events += found
+            if tap is not None:
+                tap.on_frame(frame, found, is_error=refusal is not None)
+        return events, refusal
 
     async def _await_interval(self, content: aiohttp.StreamReader, parser: BodyParser, size: int) -> None:
         if not (content.is_eof() or memory.current().urgent):  # a timeout would take the wait for silence

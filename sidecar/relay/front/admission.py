@@ -7,6 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
+from bridge.a2a.protocol.routes import ROUTE
+from bridge.calls.identity.attribution import AFTER_HEADER, RERUN_HEADER, RUN_HEADER
+from sidecar.base.config.options import is_loopback
 from sidecar.base.errors import RequirementUnmet, RpcError
 from sidecar.base.ports import Observer
 from sidecar.base.responses import CALLER
@@ -35,8 +38,8 @@ class Admission:
         self._quotas = Quotas(settings.limits, observer)
         self.authenticates = self._authenticator is not None
         self._verified = self._authenticator.verified_header if self._authenticator else b""
-        # Only the sidecar may tell the agent who is calling.
-        self._identities = {_CALLER, _GATEWAY}
+        # Only the sidecar may tell the agent who is calling, and for which run.
+        self._identities = {_CALLER, _GATEWAY, *map(str.encode, (RUN_HEADER, RERUN_HEADER, AFTER_HEADER, ROUTE))}
         if self.authenticates:
             self._identities.add(_normalise_header_name(self._options.header.lower().encode()))
 
@@ -66,6 +69,8 @@ class Admission:
         else:
             caller = scope[PRINCIPAL] = await self._principal(scope)
             self._rewrite_headers(scope, caller)
+        if (address := client_address(scope)) and not is_loopback(address):  # the agent sees only the sidecar's
+            scope["headers"] = [*scope["headers"], (b"x-forwarded-for", address.encode())]
         quota = scope[QUOTA] = self._quotas.for_caller(caller)
         quota.request()
 

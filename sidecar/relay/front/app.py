@@ -1,18 +1,21 @@
 """The ASGI application that clients reach instead of the agent.
 
-It routes four kinds of path, as the agent's card defines them: the JSON-RPC endpoint, the card, the HTTP+JSON
-operations, and everything else, which is proxied. Every address that works at the agent must work here, and no
-spelling of an A2A path may bypass the journal.
+It recognises an A2A operation by its shape, on any path, and proxies everything else. The card's own paths differ
+in two ways: the sidecar translates versions there, and only there does it serve callers whom it has authenticated.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 
+from bridge.a2a.cards.source import digest
+from bridge.a2a.protocol import legacy, routes
 from sidecar.base.errors import Overloaded, RpcError
 from sidecar.base.ports import Observer, TaskService
+from sidecar.base.responses import QUERY
 from sidecar.relay.front.admission import Admission
-from sidecar.relay.front.asgi import Headers, Receive, Scope, Send, header, problem, respond
+from sidecar.relay.front.asgi import Headers, Receive, Scope, Send, has_body, header, problem, respond
 from sidecar.relay.front.bindings import envelope
 from sidecar.relay.front.bindings.grpc.port import GrpcPort
 from sidecar.relay.front.bindings.jsonrpc import JsonRpc
@@ -23,9 +26,9 @@ from sidecar.relay.front.card import CardCache
 from sidecar.relay.front.cors import CorsCache, is_forged, is_preflight, with_headers
 from sidecar.relay.front.keepalive import ResponseTracker
 from sidecar.relay.front.operations import Operations
-from sidecar.relay.front.passthrough import BypassGate, ReverseProxy, replay_body
+from sidecar.relay.front.passthrough import ReverseProxy
 from sidecar.relay.front.ports import AgentSide
-from sidecar.relay.front.request import headers_for_agent
+from sidecar.relay.front.request import Arrival, headers_for_agent, is_labelled_json
 from sidecar.relay.front.responses import Responder
 from sidecar.relay.front.routes import A2APaths
 from sidecar.relay.front.settings import FrontSettings
@@ -50,9 +53,8 @@ class Front:
         self._cards = CardCache(agent, settings)
         self._origins = CorsCache(agent)
         answers = Responder(self._operations, self._response_tracker, settings, observer)
-        self._rpc = JsonRpc(answers, self._cards, self._operations)
-        self._reverse_proxy = ReverseProxy(agent, self._cards, settings)
-        self._bypass = BypassGate(tasks, agent, self._reverse_proxy, settings.request_bytes_max)
+        self._rpc = JsonRpc(answers, self._cards)
+        self._reverse_proxy = ReverseProxy(tasks, agent, self._cards, settings)
         self._rest = Rest(answers, self._cards)
         self.grpc = GrpcPort(
             self._operations, self._admission, self._response_tracker, self._cards, settings, observer
@@ -117,56 +119,82 @@ class Front:
         Raises:
             RpcError, Overloaded: it may not be proxied, or its body cannot be read; nothing has been sent.
         """
-        path, query, method = scope["path"], scope["query_string"], scope["method"]
-        if method == "POST" and (binding := places.undeclared_binding(path)):
-            await self._cards.verify(binding, scope)
-            places = self._cards.paths or places
-        if query and path not in places.card and places.names_another(path, query.decode("latin-1")):
-            await self._reverse_proxy.forward(places, scope, receive, send, call=places.may_be_a2a(method, path))
-        elif places.may_be_a2a(method, path):
-            await self._serve(places, scope, receive, send)
+        path, query, method = scope["path"], scope["query_string"].decode("latin-1"), scope["method"]
+        is_another = bool(query) and path not in places.card and places.names_another(path, query)
+        if places.may_be_a2a(method, path) and not is_another:
+            await self._serve_listed(places, scope, receive, send)
         elif is_preflight(scope) and header(scope, b"origin") is not None and places.is_a2a_path(path):
             await self._origins.preflight(places.at_agent(scope), send)
-        elif places.is_disguised_a2a(scope):
+        elif not self._admission.authenticates:
+            await self._serve_unlisted(places, scope, receive, send)
+        elif places.is_disguised_a2a(scope) and not is_another:
             detail = (
                 "some servers would treat this path as an A2A endpoint: write it exactly as in the agent's card"
             )
             await problem(send, 400, "Ambiguous path", detail)
         else:
-            call = method == "POST" and places.bypass.fullmatch(path) is not None
-            await self._reverse_proxy.forward(places, scope, receive, send, call=call)
+            await self._reverse_proxy.forward(places, scope, receive, send)
 
-    async def _serve(self, places: A2APaths, scope: Scope, receive: Receive, plain: Send) -> None:
-        """Answers a request whose method and path are A2A."""
-        path, method, send = scope["path"], scope["method"], plain
-        for_card = places.is_card_request(scope)
-        if header(scope, b"origin") is not None:
-            granted = await self._cors_headers(places, scope)
-            send = with_headers(plain, granted)
-            if is_forged(scope, self._settings.public_url, granted):
-                detail = "a POST from another origin needs Content-Type: application/json"
-                await problem(send, 415, "Unsupported media type", detail)
-                return
-        if for_card:
+    async def _serve_listed(self, places: A2APaths, scope: Scope, receive: Receive, plain: Send) -> None:
+        """Answers a request whose method and path are those of the card or of one of its interfaces."""
+        path, method, send = scope["path"], scope["method"], self._with_cors(places, scope, plain)
+        may_be_forged = header(scope, b"origin") is not None and method == "POST" and not is_labelled_json(scope)
+        arrival = self._arrival(places, scope, receive, plain)
+        if may_be_forged and is_forged(scope, self._settings.public_url, await self._cors_headers(places, scope)):
+            detail = "a POST from another origin needs Content-Type: application/json"
+            await problem(send, 415, "Unsupported media type", detail)
+        elif places.is_card_request(scope):
             await self._reverse_proxy.card(places, scope, receive, send)
-            return
-        if self._operations.may_bypass and not self._admission.authenticates:  # the runtime separates callers
-            rest = await self._bypass.try_bypass(places, scope, receive, send)
-            if rest is None:
-                return
-            receive = rest
-        if method == "POST" and path in places.rpc:
-            if (body := await self._rpc(scope, receive, send)) is not None:
-                await self._reverse_proxy.forward(places, scope, replay_body(body, receive), plain, call=True)
-        elif match := places.legacy_rest.find(method, path):
-            await self._legacy_rest(match, scope, receive, send)
+        elif method == "POST" and path in places.rpc:
+            await self._rpc(arrival, receive, send)
+        elif (match := places.legacy_rest.find(method, path)) and not _names_newer(scope):
+            await self._legacy_rest(match, arrival, receive, send)
         elif match := places.rest.find(method, path):
-            await self._rest(match, scope, receive, send)
+            await self._rest(match, arrival, receive, send)
+        else:
+            await self._reverse_proxy.forward(places, scope, receive, plain)
+
+    async def _serve_unlisted(self, places: A2APaths, scope: Scope, receive: Receive, plain: Send) -> None:
+        """Answers a request at another path. It may be for an endpoint that the card omits, or another agent."""
+        path, method, send = scope["path"], scope["method"], self._with_cors(places, scope, plain)
+        base, match, binding = routes.base_of(path), None, self._rest
+        if base is not None and base.endswith(legacy.PREFIX) and not _names_newer(scope):
+            base, binding = base.removesuffix(legacy.PREFIX), self._legacy_rest
+        if base is not None:
+            match = routes.Routes([base], legacy.PATHS if binding is self._legacy_rest else None).find(
+                method, path
+            )
+        is_readable = _is_plain_json(scope, self._settings.request_bytes_max)
+        if match is not None and match.operation.kind != "card" and (is_readable or not has_body(scope)):
+            await binding(match, self._arrival(places, scope, receive, plain, base), receive, send)
+        elif method == "POST" and is_readable:
+            await self._rpc(self._arrival(places, scope, receive, plain, path), receive, send)
+        else:
+            await self._reverse_proxy.forward(places, scope, receive, plain)
+
+    def _arrival(
+        self, places: A2APaths, scope: Scope, receive: Receive, send: Send, unlisted: str | None = None
+    ) -> Arrival:
+        """Describes a request. ``unlisted`` is the path of its endpoint, if the card does not have that."""
+        place = ""
+        if unlisted is not None:  # a query may select the agent, and may hold a key
+            query = headers_for_agent(scope).get(QUERY)
+            place = (unlisted.rstrip("/") or "/") + (f"?{digest(query)}" if query else "")
+
+        def may_proxy(binding: str, version: str) -> bool:
+            is_understood = not self._agent.translates(binding, version)
+            return bool(place) or (is_understood and self._agent.is_ready and not self._admission.authenticates)
+
+        proxy = partial(self._reverse_proxy.forward, places, scope, receive, send, call=not place)
+        return Arrival(scope, places.at_agent(scope), place, proxy, may_proxy)
+
+    def _with_cors(self, places: A2APaths, scope: Scope, send: Send) -> Send:
+        has_origin = header(scope, b"origin") is not None
+        return with_headers(send, partial(self._cors_headers, places, scope)) if has_origin else send
 
     async def _refuse(self, places: A2APaths, scope: Scope, send: Send, error: Exception) -> None:
         """Sends an error in the form of the path's binding. The body is not read, so a JSON-RPC id is unknown."""
-        if header(scope, b"origin") is not None:  # otherwise a page could not see the status
-            send = with_headers(send, await self._cors_headers(places, scope))
+        send = self._with_cors(places, scope, send)  # otherwise a page could not see the status
         rpc = scope["method"] == "POST" and scope["path"] in places.rpc
         failure = envelope.error_response(envelope.NO_ID, error) if rpc else rest_failure(error)
         await respond(send, *failure.response())
@@ -175,3 +203,18 @@ class Front:
         for_card = places.is_card_request(scope)
         place = self._agent.source.path if for_card else places.base_of(scope["path"])
         return await self._origins.headers_for(places.at_agent(scope), place, card=for_card)
+
+
+def _names_newer(scope: Scope) -> bool:
+    """Returns whether a request's header names A2A 1, whose paths may begin like those of 0.3."""
+    return (header(scope, b"a2a-version") or "").strip().startswith("1")
+
+
+def _is_plain_json(scope: Scope, bytes_max: int) -> bool:
+    """Returns whether a request's body may be an A2A call, and can be read before it is passed on."""
+    length, media = header(scope, b"content-length"), header(scope, b"content-type") or ""
+    if header(scope, b"content-encoding") is not None:
+        return False
+    if length is None:
+        return is_labelled_json(scope)
+    return length.isdigit() and int(length) <= bytes_max and (not media or is_labelled_json(scope))

@@ -26,6 +26,9 @@ Headers = list[tuple[bytes, bytes]]
 
 JSON = (b"content-type", b"application/json")
 
+RELAYED = "dhp.relayed"
+"""Marks the start of a response whose head is the agent's own."""
+
 #: Headers that belong to one connection or to one body, not to the request (RFC 9110 §7.6.1).
 _NOT_END_TO_END = frozenset(map(str.encode, HOP_BY_HOP)) | {
     b"host",
@@ -39,6 +42,10 @@ _NOT_END_TO_END = frozenset(map(str.encode, HOP_BY_HOP)) | {
     b"last-event-id",
     b"a2a-version",
 }
+_OF_THE_REQUEST = (
+    b"host", b"user-agent", b"content-type", b"accept", b"accept-encoding", b"cache-control", b"last-event-id",
+    b"a2a-version",
+)  # fmt: skip
 
 
 def header(scope: Scope, name: bytes) -> str | None:
@@ -73,6 +80,11 @@ def end_to_end(scope: Scope) -> dict[str, str]:
         name, text = key.decode("latin-1"), header_text(value)
         found[name] = f"{found[name]}{';' if name == 'cookie' else ','} {text}" if name in found else text
     return found
+
+
+def own_headers(scope: Scope) -> dict[str, str]:
+    """Returns the headers that ``end_to_end`` omits and a relayed request keeps, and the client's name."""
+    return {name.decode(): text for name in _OF_THE_REQUEST if (text := header(scope, name)) is not None}
 
 
 async def respond(send: Send, status: int, body: bytes, headers: Iterable[tuple[bytes, bytes]] = (JSON,)) -> None:

@@ -13,14 +13,14 @@ from hashlib import sha256
 from http import HTTPStatus
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
-from uuid import uuid4
 
 from bridge import jsontext
 from bridge.a2a.cards import addresses
 from bridge.a2a.cards import card as rules
 from bridge.a2a.cards.labels import normalise
 from bridge.a2a.cards.source import digest, digest_query
-from bridge.a2a.protocol.faults import ERRORS, REFUSALS, http_failure_object, refusal_object
+from bridge.a2a.protocol.dialect import V10
+from bridge.a2a.protocol.faults import REFUSALS, http_failure_object, refusal_object
 from bridge.a2a.protocol.interfaces import interfaces
 from bridge.errors import MalformedJson
 from sidecar.base.errors import AgentError, AgentTimeout, RpcError
@@ -95,7 +95,6 @@ class CardCache:
         self._agent_card: Json | None = None
         self._paths: A2APaths | None = None
         self._unusable = ""
-        self._version_optional = False
         self.text = b""
         self._card: Json = {}
         self._served: dict[str, ServedCard] = {}
@@ -129,27 +128,22 @@ class CardCache:
 
     @property
     def legacy(self) -> frozenset[str]:
-        """The bindings over which A2A 0.3 is served."""
+        """The bindings over which the card offers A2A 0.3."""
         return places.legacy if (places := self.paths) else frozenset()
 
     @property
     def legacy_declared(self) -> bool:
-        """Whether JSON-RPC 0.3 is served because the card says so or the agent has nothing newer.
-
-        Otherwise it is served only if a probe found that an agent of 1.0 also takes the method names of 0.3.
-        """
-        if "JSONRPC" not in self.legacy:
-            return False
-        return "url" in (self._agent.card or {}) or self.is_legacy_only
+        """Whether the agent has JSON-RPC 0.3 because its card says so, or because it has nothing newer."""
+        return "JSONRPC" in self.legacy and ("url" in (self._agent.card or {}) or self.is_legacy_only)
 
     @property
     def is_legacy_only(self) -> bool:
-        """Whether the agent lacks JSON-RPC of A2A 1.0."""
-        return not self._agent.supports_binding("JSONRPC")
+        """Whether the agent's card, or its operator, denies it JSON-RPC of A2A 1.0."""
+        return not self._has_newest("JSONRPC")
 
-    async def verify(self, binding: str, scope: Scope) -> None:
-        """Checks whether the agent accepts a binding that its card does not offer; see ``AgentSide.verify``."""
-        await self._agent.verify(binding, headers_for_agent(scope))
+    def _has_newest(self, binding: str) -> bool:
+        offered = self._agent.source.speaks or [each.dialect for each in interfaces(self._agent.card or {})]
+        return (binding, V10) in offered
 
     def tenant(self, binding: str, path: str = "") -> str:
         """Returns the default tenant for requests on this binding and path."""
@@ -239,34 +233,6 @@ class CardCache:
             scope = self._paths.at_agent(scope)
         return await _proxy_request(self._agent, scope, receive, body, self._absent_s)
 
-    async def version_is_optional(self, scope: Scope, receive: Receive, id_text: bytes) -> bool:
-        """Returns whether the agent answers a JSON-RPC method of 1.0 that comes without ``A2A-Version``.
-
-        The specification requires a refusal, but many agents ignore the header and their clients do not send it.
-        The probe asks for a nonexistent task with this request's headers and id. A positive result is cached until
-        the card changes.
-        """
-        if not self._version_optional and self._paths is not None:
-            probe = {
-                "jsonrpc": "2.0",
-                "id": jsontext.parse(id_text),
-                "method": "GetTask",
-                "params": {"id": str(uuid4())},
-            }
-            body = jsontext.write(probe)
-            headers = [
-                pair for pair in scope["headers"] if pair[0] not in (b"content-length", b"transfer-encoding")
-            ]
-            agent_scope = self._paths.at_agent(
-                {**scope, "headers": [*headers, (b"content-length", b"%d" % len(body))]}
-            )
-            _, answer = await _proxy_request(self._agent, agent_scope, receive, body, self._absent_s)
-            error = answer.get("error") if isinstance(answer, dict) else None
-            self._version_optional = (
-                isinstance(error, dict) and error.get("code") == ERRORS["TaskNotFound"].jsonrpc
-            )
-        return self._version_optional
-
     async def card_for_caller(self, scope: Scope, receive: Receive) -> bytes:
         """Returns the card if the agent would show it to this caller. Raises the errors of ``extended_card``."""
         source = self._agent.source
@@ -283,7 +249,7 @@ class CardCache:
         Raises:
             SidecarError: the agent refuses or is down.
         """
-        if self._agent.supports_binding(binding):
+        if self._has_newest(binding):
             return None
         card = await self._agent.extended_card(headers_for_agent(scope), tenant)
         return None if card is None else self.rewritten(card, scope)
@@ -310,7 +276,6 @@ class CardCache:
         return addresses.public_url_for_host(self._public_url, host) if host else self._public_url
 
     def _update(self, card: Json) -> None:
-        self._version_optional = False
         rewritten = self._rewrite(card, self._public_url, self._grpc, self._agent_url)
         body = jsontext.write(self._signatures.apply(card, rewritten))
         prefix = urlsplit(self._public_url).path

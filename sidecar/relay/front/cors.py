@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from http import HTTPStatus
 from urllib.parse import urlsplit
 
 from sidecar.base.errors import AgentError
 from sidecar.base.util.caches import BoundedDict
-from sidecar.relay.front.asgi import Headers, Message, Scope, Send, header, problem, respond
+from sidecar.relay.front.asgi import RELAYED, Headers, Message, Scope, Send, header, problem, respond
 from sidecar.relay.front.errors import RETRY
 from sidecar.relay.front.ports import AgentSide
 from sidecar.relay.front.request import is_labelled_json
@@ -127,12 +127,12 @@ class CorsCache:
         return response
 
 
-def with_headers(send: Send, headers: Headers) -> Send:
-    """Wraps ``send`` so that the response carries these CORS headers, unless it has its own."""
+def with_headers(send: Send, headers: Callable[[], Awaitable[Headers]]) -> Send:
+    """Wraps ``send`` so that a response of the sidecar's own carries these CORS headers, unless it has some."""
 
     async def answer(message: Message) -> None:
-        if message["type"] == "http.response.start" and not _allows(message["headers"]):
-            message = {**message, "headers": [*message["headers"], *headers]}
+        if message["type"] == "http.response.start" and not (RELAYED in message or _allows(message["headers"])):
+            message = {**message, "headers": [*message["headers"], *await headers()]}
         await send(message)
 
     return answer

@@ -9,10 +9,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from enum import Enum
+from http import HTTPStatus
 from typing import Any
 
+from sidecar.base.exchange import ResponseHead
 from sidecar.base.util.background import cancel_and_wait, finishes_before
-from sidecar.relay.front.asgi import JSON, Message, Receive, Scope, Send, has_body, merge_headers
+from sidecar.relay.front.asgi import JSON, RELAYED, Message, Receive, Scope, Send, has_body, merge_headers
+
+KEEP_ALIVE = b": keep-alive\n"
 
 
 class Outcome(Enum):
@@ -30,9 +34,10 @@ class KeptAliveResponse:
         keep_alive_s: the silence after which the filler is sent.
         media: the content type.
         headers: further response headers; read when the response starts.
-    """
 
-    filler: bytes
+    Attributes:
+        is_quiet: returns whether the agent's own head may still come, which a filler would shut out.
+    """
 
     def __init__(
         self,
@@ -46,15 +51,37 @@ class KeptAliveResponse:
         self._written_at = self._loop.time()
         self._writing = asyncio.Lock()
         self._started = self._ended = False
+        self._is_sse = media[1] == b"text/event-stream"
+        self.is_quiet: Callable[[], bool] = bool
+
+    def can_relay(self, head: ResponseHead) -> bool:
+        """Returns whether the body of a response with this head fits what the client has been sent."""
+        return not self._started or (head.status == HTTPStatus.OK and head.is_sse == self._is_sse)
+
+    async def relay(self, head: ResponseHead, body: bytes, *, is_last: bool) -> None:
+        """Writes a part of the agent's body, after the agent's head if the response has not begun."""
+        async with self._writing:
+            if self._ended:
+                return
+            if not self._started:
+                self._started, self._is_sse, length = True, head.is_sse, b"%d" % len(body)
+                headers = [
+                    (key, length if key.lower() == b"content-length" else text) for key, text in head.headers
+                ]
+                start = {"type": "http.response.start", "status": head.status, "headers": headers}
+                await self._send({**start, RELAYED: True})
+            self._ended = is_last
+            await self._send({"type": "http.response.body", "body": body, "more_body": not is_last})
+            self._written_at = self._loop.time()
 
     async def pulse(self) -> float:
         """Writes the filler if it is due, and returns the seconds until the next check."""
-        if self._writing.locked():  # a write is in progress
+        if self._writing.locked() or (self.is_quiet() and not (self._started and self._is_sse)):
             return self._keep_alive_s
         due_s = self._written_at + self._keep_alive_s - self._loop.time()
         if due_s > 0:
             return due_s
-        await self._write(self.filler)
+        await self._write(KEEP_ALIVE if self._is_sse else b" ")
         return self._keep_alive_s
 
     async def _write(self, chunk: bytes) -> None:

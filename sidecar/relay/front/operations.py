@@ -25,15 +25,14 @@ from bridge.a2a.protocol.dialect import (
     kind_of,
     message_of,
     state_of,
-    task_id_of,
 )
 from bridge.a2a.protocol.extension import STATUS, URI
-from bridge.a2a.protocol.faults import A2AFault
+from bridge.a2a.protocol.faults import A2AFault, MayContinue
+from bridge.a2a.protocol.routes import own_tenant
 from bridge.a2a.task.current_owner import NO_HOLDER, Holder
 from bridge.a2a.task.fold import with_history
-from bridge.lifecycle.chosen_ids import public_id
-from sidecar.base.errors import AgentError, AgentLacksOperation, AgentRejects
-from sidecar.base.ports import TaskService
+from sidecar.base.exchange import ClientRequest, Relayed, ResponseTap
+from sidecar.base.ports import TaskOperations, TaskService
 from sidecar.base.records import AcceptedMessage, Caller, Frame, Json, ListQuery, SendCall, Use
 from sidecar.base.resources import memory
 from sidecar.base.resources.pacing import take_turn
@@ -109,12 +108,6 @@ def merge_messages(messages: list[bytes]) -> bytes:
     return jsontext.write({"message": {**parsed[-1], "parts": parts}})
 
 
-def task_of(event: bytes, task_id: str) -> str:
-    """Returns the id of the event's task, which differs if the agent answered within another task."""
-    named = task_id if task_id.encode() in event else task_id_of(jsontext.parse(event))
-    return task_id if named in ("", public_id(task_id)) else named
-
-
 def interrupts(event: bytes) -> bool:
     """Returns whether a blocking send returns at this event, although a stream would stay open."""
     return _AUTH_REQUIRED in event and state_of(jsontext.parse(event)) in INTERRUPTED
@@ -144,7 +137,7 @@ class TaskStreamer:
 
     __slots__ = ("_extension_active", "_fence", "_reported_holder", "_task_id", "_tasks")
 
-    def __init__(self, tasks: TaskService, task_id: str, extensions: tuple[str, ...]) -> None:
+    def __init__(self, tasks: TaskOperations, task_id: str, extensions: tuple[str, ...]) -> None:
         self._tasks, self._task_id = tasks, task_id
         self._extension_active = URI in extensions
         self._fence = -1
@@ -169,7 +162,7 @@ class TaskStreamer:
 
     async def _frame(self, frame: Frame) -> Frame:
         self._fence = frame.fence
-        holder = await self._tasks.holder(task_of(frame.event, self._task_id))
+        holder = await self._tasks.holder(frame.journal or self._task_id)
         if holder in (self._reported_holder, NO_HOLDER):
             return frame
         event = jsontext.parse(frame.event)
@@ -190,6 +183,9 @@ def _with_holder(update: Json, holder: Holder) -> Json:
 
 T = TypeVar("T")
 
+FORWARDED = frozenset({"GetTask", "ListTasks", "CancelTask"})
+"""The operations that the agent answers while it has their tasks."""
+
 NEXT_MESSAGE_S = 10.0
 """How long a blocking call waits for a further Message from an agent that keeps its stream open after one."""
 
@@ -206,6 +202,9 @@ class Call:
         response_headers: the headers for the response; the agent's are added when they are known.
         withheld: the caller's ``Authorization`` header, if it is neither journalled nor sent to the agent.
         quota: the caller's limits.
+        request: the HTTP request, if the agent could be sent it as it is.
+        tap: gets the agent's response to that request.
+        pass_on: proxies the request; None if the agent is down, lacks its version, or must not decide.
     """
 
     params: Json
@@ -218,6 +217,9 @@ class Call:
     response_headers: ResponseHeaders = field(default_factory=ResponseHeaders)
     withheld: bytes = field(default=b"", repr=False)
     quota: Quota = UNLIMITED
+    request: ClientRequest | None = field(default=None, repr=False)
+    tap: ResponseTap | None = None
+    pass_on: Callable[[], Awaitable[None]] | None = None
 
     @property
     def presented_headers(self) -> Mapping[str, str]:
@@ -234,8 +236,8 @@ class Operations:
         is_journalled: the operations are journalled; False for those that bypass the journal.
     """
 
-    def __init__(self, tasks: TaskService, *, is_journalled: bool = True) -> None:
-        self._tasks, self.is_journalled = tasks, is_journalled
+    def __init__(self, service: TaskService, bypassing: TaskOperations | None = None) -> None:
+        self._service, self._tasks, self.is_journalled = service, bypassing or service, bypassing is None
         self._running: set[asyncio.Task[Any]] = set()
         self.unary: dict[str, Callable[[Call], Awaitable[bytes]]] = {
             "GetTask": self.get,
@@ -249,40 +251,53 @@ class Operations:
     @property
     def stale(self) -> bool:
         """Whether reads may be stale now."""
-        return self._tasks.stale
+        return self._service.stale
 
-    @property
-    def may_bypass(self) -> bool:
-        """Whether requests may bypass the journal now."""
-        return self._tasks.may_bypass
-
-    async def for_request(self, operation: Operation, call: Call) -> Operations:
-        """Returns the ``Operations`` for a request: ``self``, or the unjournalled variant in bypass mode.
+    async def locate(self, operation: Operation, call: Call) -> str | None:
+        """Returns the journal of the task that a request names; "" if that has none, and None if it names none.
 
         Raises:
-            StoreError: the journals cannot be read either.
+            StoreError: the journals cannot be read.
         """
-        request_notes().on_params(call.params, call.caller.tenant, call.protocol)
-        if not self._tasks.may_bypass or operation.kind not in ("send", "read", "cancel"):
-            return self
-        params = call.params
-        task_id = message_of(params).get("taskId") if operation.kind == "send" else params.get("id")
-        about_one = task_id or operation.kind == "send"
-        if not about_one or not await self._tasks.passes(task_id or None):
-            return self
-        return Operations(self._tasks.bypassing(call.caller, call.headers), is_journalled=False)
+        request_notes().on_params(params := call.params, own_tenant(call.caller.tenant), call.protocol)
+        named = message_of(params) if operation.kind == "send" else params
+        task_id = named.get("taskId" if operation.kind in ("send", "push") else "id")
+        return await self._service.locate(task_id, call.caller) if task_id else None
 
-    async def has_journal(self, call: Call) -> bool:
-        """Returns whether the caller has a journalled task with the call's id. Unlike ``get``, it adopts none."""
-        task_id = call.params.get("id", "")
+    def is_agents(self, operation: Operation, call: Call, journal: str | None) -> bool:
+        """Returns whether only the agent can answer a request. ``journal`` is the result of ``locate``."""
+        if operation.kind == "send":
+            if bypasses := self._service.may_bypass and not journal:
+                self._service.note_bypass()
+            return bypasses
+        if operation.name != "ListTasks":
+            return not journal
         try:
-            caller = await self._tasks.authorize(task_id, call.caller, call.presented_headers, Use.READ)
-            await self._tasks.get(task_id, caller, 0)
-        except A2AFault as fault:
-            if fault.name != "TaskNotFound":
-                raise
+            list_query(call.params)
+        except A2AFault:  # such as for the agent's own page token
+            return True
+        return False
+
+    async def for_request(self, operation: Operation, call: Call, journal: str | None) -> Operations:
+        """Returns ``self``, or the operations without a journal for a request that must be translated."""
+        is_about_task = operation.kind in ("read", "cancel") and journal == ""
+        if not (is_about_task or (operation.kind == "send" and self.is_agents(operation, call, journal))):
+            return self
+        bypassing = await self._service.bypassing(call.caller, call.headers)
+        return self if bypassing is None else Operations(self._service, bypassing)
+
+    async def forward(self, operation: Operation, call: Call, journal: str | None, tap: ResponseTap) -> bool:
+        """Sends a request of ``FORWARDED`` to the agent, if that has its tasks. Returns whether it has answered."""
+        assert tap.request is not None
+        service, own, params = self._service, Relayed(tap.request, tap), call.params
+        if operation.name == "ListTasks":
+            query = list_query(params)
+            return not query.page_after and await service.forward_list(query, call.caller, call.headers, own)
+        if not journal or URI in call.extensions:
             return False
-        return True
+        if operation.name == "GetTask":
+            return await service.forward_get(journal, params["id"], call.caller, call.headers, own)
+        return await self._run_detached(service.forward_cancel(journal, params, call.caller, call.headers, own))
 
     async def get(self, call: Call) -> bytes:
         """Handles GetTask (§3.1.3) and returns the Task."""
@@ -308,7 +323,7 @@ class Operations:
 
     async def cancel(self, call: Call) -> bytes:
         """Handles CancelTask (§3.1.5) and returns the Task."""
-        task_id = await self._tasks.resolve(check.required(call.params, "id"), call.caller)
+        task_id = check.required(call.params, "id")
         cancel = partial(self._tasks.cancel, params=call.params, headers=call.headers)
         memory.current().accepted = True  # a cancel frees memory, and its answer must not be refused afterwards
         task_id, task = await self._run_detached(self._call_or_follow(task_id, call, Use.CHANGE, cancel))
@@ -350,7 +365,7 @@ class Operations:
         )
         task_id = call.params["message"].get("taskId")
         if not task_id:
-            return await self._run_detached(self._send_first(accepted, call.quota))
+            return await self._run_detached(self._send_first(accepted, call))
 
         return await self._run_detached(self._send_named(task_id, accepted, call))
 
@@ -366,7 +381,7 @@ class Operations:
         """Yields the events that follow a message (§3.1.2), until its stream ends."""
         length = check.history_length(check.section(call.params, "configuration"))
         streamer = TaskStreamer(self._tasks, sent.task_id, call.extensions)
-        async with aclosing(self._tasks.tail(sent.task_id, sent.after, since=sent.since)) as tail:
+        async with aclosing(self._tasks.tail(sent.task_id, sent.after, since=sent.since, tap=call.tap)) as tail:
             async for batch in tail:
                 if batch[0].headers:
                     call.response_headers.relayed = batch[0].headers
@@ -386,8 +401,8 @@ class Operations:
         message, task_id, seen = await self._wait(sent, call, immediately=immediately)
         if message is not None or not immediately:
             call.quota.remove_task(sent.task_id)
-        if message is not None:
-            return message
+        if message is not None or (call.tap is not None and call.tap.is_delivered):
+            return message or b""
         task = await self._tasks.get(task_id, sent.caller or call.caller, length, 0 if immediately else seen)
         return b"%b%b}" % (TASK, await TaskStreamer(self._tasks, task_id, call.extensions).task(task))
 
@@ -403,7 +418,7 @@ class Operations:
         streamer, after = TaskStreamer(self._tasks, task_id, call.extensions), _position(call.last_event_id)
         first = [Frame(seq, b"%b%b}" % (TASK, task), False)]
         del task  # it may be large, and a subscription lives long
-        if after is None or after > seq:
+        if after is None or after > seq or not await self._tasks.takes_cursor(task_id):
             after = seq
             yield await streamer.frames(first)
         del first
@@ -421,34 +436,39 @@ class Operations:
             await asyncio.wait(tuple(self._running))
 
     async def _send_named(self, task_id: str, accepted: SendCall, call: Call) -> AcceptedMessage:
-        """Sends a message to the task that it names. If there is none, the agent may take the id for a new one."""
+        """Sends a message to the task that it names. Without an open one, the agent decides in a new journal."""
+        follows = ""
 
         async def send(journal: str, caller: Caller) -> AcceptedMessage:
-            sent = await self._send_counted(replace(accepted, caller=caller, journal=journal), call.quota)
+            nonlocal follows
+            follows = journal
+            sent = await self._send_counted(replace(accepted, caller=caller, journal=journal), call)
             return replace(sent, caller=caller)
 
         try:
             return (await self._call_or_follow(task_id, call, Use.CHANGE, send))[1]
+        except MayContinue:
+            pass
         except A2AFault as fault:
             if fault.name != "TaskNotFound" or fault.metadata != {"taskId": task_id} or not self.is_journalled:
                 raise
-        except AgentError as error:
-            if not isinstance(error, AgentLacksOperation | AgentRejects) and type(error) is not AgentError:
-                raise  # the agent may have the task
-        return await self._send_first(replace(accepted, journal=""), call.quota)
+            follows = ""
+        return await self._send_first(replace(accepted, journal="", follows=follows), call)
 
-    async def _send_first(self, call: SendCall, quota: Quota) -> AcceptedMessage:
-        """Sends a task's first message if the caller may run another task."""
+    async def _send_first(self, accepted: SendCall, call: Call) -> AcceptedMessage:
+        """Sends a journal's first message if the caller may run another task."""
         await take_turn()
         await memory.budget.admit()
-        if quota.full:
-            await quota.recount(self._tasks.running)
-        with quota.new_task():
-            return await self._send_counted(call, quota)
+        if call.quota.full:
+            await call.quota.recount(self._tasks.running)
+        with call.quota.new_task():
+            return await self._send_counted(accepted, call)
 
-    async def _send_counted(self, call: SendCall, quota: Quota) -> AcceptedMessage:
+    async def _send_counted(self, accepted: SendCall, call: Call) -> AcceptedMessage:
         """Sends a message, and counts its task as running."""
-        sent = await self._tasks.send(call)
+        sent, quota = await self._tasks.send(accepted, call.tap), call.quota
+        if call.tap is not None and (sent.attached or sent.since):
+            call.tap.close()
         request_notes().on_accepted(sent.task_id, repeated=sent.attached)
         reservation = memory.current()
         reservation.accepted = True
@@ -461,46 +481,47 @@ class Operations:
     async def _call_or_follow(
         self, task_id: str, call: Call, use: Use, operation: Callable[[str, Caller], Awaitable[T]]
     ) -> tuple[str, T]:
-        """Like ``_call_or_adopt``, and also returns the id of the task that the operation has reached.
+        """Calls ``operation`` with a task's journal and the authorized caller. Also returns the journal's id.
 
         A client knows a queued task's id before the agent can take its message as an answer to another task.
         """
-        try:
-            return task_id, await self._call_or_adopt(task_id, call, use, partial(operation, task_id))
-        except A2AFault as fault:
-            if fault.name != "TaskNotFound" or not (target := await self._tasks.moved_to(task_id)):
-                raise
+
+        async def call_at(journal: str) -> tuple[str, T]:
             try:
-                return target, await self._call_or_adopt(target, call, use, partial(operation, target))
-            except A2AFault as second:
-                raise fault if second.name == fault.name else second from None  # hides the target's id
+                caller = await self._tasks.authorize(journal, call.caller, call.presented_headers, use)
+                return journal, await operation(journal, caller)
+            except A2AFault as fault:
+                raise fault.about(journal, task_id) from None
 
-    async def _call_or_adopt(
-        self, task_id: str, call: Call, use: Use, operation: Callable[[Caller], Awaitable[T]]
-    ) -> T:
-        """Calls ``operation`` with the authorized caller; adopts a task without a journal, and calls again."""
-        authorize = partial(self._tasks.authorize, task_id, call.caller, call.presented_headers, use)
+        journal = await self._tasks.locate(task_id, call.caller) or task_id
         try:
-            return await operation(await authorize())
+            return await call_at(journal)
         except A2AFault as fault:
-            if fault.name != "TaskNotFound":
+            if fault.name != "TaskNotFound" or not (target := await self._tasks.moved_to(journal)):
                 raise
-            if not await self._run_detached(self._tasks.adopt(task_id, call.caller, call.headers)):
-                raise
-        return await operation(await authorize())
+        return await call_at(target)
 
-    async def _of_receivers(self, operation: Callable[..., Coroutine[Any, Any, T]], params: Json, call: Call) -> T:
-        def of_task(task_id: str, caller: Caller) -> Awaitable[T]:
-            return operation({**params, "taskId": task_id}, caller, call.headers)
+    async def _of_receivers(
+        self, operation: Callable[..., Coroutine[Any, Any, Any]], params: Json, call: Call
+    ) -> Any:
+        """Calls a webhook operation. The id of a task's default webhook is its journal's, shown as the task's."""
+        public = params.get("taskId", "")
 
-        return (await self._call_or_follow(params.get("taskId", ""), call, Use.PUSH, of_task))[1]
+        async def of_task(journal: str, caller: Caller) -> Any:
+            own = {"taskId": journal, **({"id": journal} if params.get("id") == public else {})}
+            result = await operation(params | own, caller)
+            for config in result.get("configs", [result]) if result else ():
+                config |= {name: public for name in ("id", "taskId") if config.get(name) == journal}
+            return result
+
+        return (await self._call_or_follow(public, call, Use.PUSH, of_task))[1]
 
     async def _wait(
         self, sent: AcceptedMessage, call: Call, *, immediately: bool
     ) -> tuple[bytes | None, str, int]:
         """Waits until a blocking send can return: the Message, or else the task's id and its last position."""
         messages: list[bytes] = []
-        tail = self._tasks.tail(sent.task_id, sent.after, since=sent.since)
+        tail = self._tasks.tail(sent.task_id, sent.after, since=sent.since, tap=call.tap)
         silence = asyncio.timeout(None)
         try:
             async with aclosing(tail), silence:
@@ -512,7 +533,7 @@ class Operations:
                         if is_message(frame.event):
                             messages.append(frame.event)
                         elif immediately or frame.ends or interrupts(frame.event):
-                            return None, task_of(frame.event, sent.task_id), frame.seq
+                            return None, frame.journal or sent.task_id, frame.seq
                         else:
                             messages.clear()
                     silence.reschedule(asyncio.get_running_loop().time() + NEXT_MESSAGE_S if messages else None)

@@ -1,7 +1,7 @@
 """Passes requests that the sidecar does not serve to the agent.
 
-Three things change on the way back: cards and redirects lead to the sidecar instead of the agent, and the answer
-to what may be an A2A call is marked ``DHP-Unjournalled``. Everything else streams through as it came.
+Cards and redirects lead to the sidecar instead of the agent, and the answer to what may be an A2A call is marked
+``DHP-Unjournalled``. The id of a task that has run again is mapped. Everything else streams through as it came.
 """
 
 from __future__ import annotations
@@ -19,26 +19,23 @@ from urllib.parse import urlsplit
 from bridge import jsontext
 from bridge.a2a.cards import addresses
 from bridge.a2a.protocol.dialect import OPERATIONS
-from bridge.a2a.protocol.faults import A2AFault
 from bridge.a2a.protocol.routes import ANY_PATH
-from bridge.a2a.protocol.shapes import normalise_request
 from bridge.errors import MalformedJson
 from sidecar.base.errors import AgentError
 from sidecar.base.net.bodies import BodyTooLarge, ClientGone, read_body
 from sidecar.base.ports import TaskService
+from sidecar.base.records import Caller
 from sidecar.base.resources import memory
-from sidecar.relay.front.asgi import Headers, Message, Receive, Scope, Send, has_body, header, problem
+from sidecar.relay.front import task_ids
+from sidecar.relay.front.asgi import RELAYED, Headers, Message, Receive, Scope, Send, has_body, header, problem
 from sidecar.relay.front.card import CardCache, ServedCard
 from sidecar.relay.front.errors import forbidden
 from sidecar.relay.front.keepalive import until_disconnect
 from sidecar.relay.front.ports import AgentSide
+from sidecar.relay.front.request import PRINCIPAL
 from sidecar.relay.front.responses import UNJOURNALLED
 from sidecar.relay.front.routes import A2APaths, request_path_variants
 from sidecar.relay.front.settings import FrontSettings
-
-# -----------------------------------------------------------------------------------------------------------------
-# The reverse proxy.
-
 
 CARD_BYTES_MAX = 2**20
 CARD_WITHIN_S = 2.0
@@ -72,39 +69,46 @@ class ReverseProxy:
     """Forwards HTTP requests to the agent and relays its responses.
 
     Args:
+        tasks: knows the tasks that a request may name.
         agent: takes the requests.
         cards: rewrites cards.
         settings: whether the sidecar authenticates callers, and the size limit of a request.
     """
 
-    def __init__(self, agent: AgentSide, cards: CardCache, settings: FrontSettings) -> None:
-        self._agent, self._cards, self._settings = agent, cards, settings
+    def __init__(self, tasks: TaskService, agent: AgentSide, cards: CardCache, settings: FrontSettings) -> None:
+        self._tasks, self._agent, self._cards, self._settings = tasks, agent, cards, settings
 
     async def forward(
-        self, places: A2APaths, scope: Scope, receive: Receive, send: Send, *, call: bool = False
-    ) -> None:
+        self, places: A2APaths, scope: Scope, receive: Receive, send: Send, body: bytes | None = None, *,
+        call: bool = False,
+    ) -> None:  # fmt: skip
         """Proxies a request until the agent has answered or the client disconnects.
 
         Args:
             places: the paths of A2A.
             scope: of the request.
-            receive: of the request, of which nothing has been read.
+            receive: of the request.
             send: of the request.
+            body: the request's body, if it has been read.
             call: the request is known to be a call; otherwise its path and body tell.
 
         Raises:
-            RpcError: the sidecar authenticates callers, and the request may be an A2A operation.
+            RpcError: the sidecar authenticates callers, and the request may reach another caller's task.
         """
         if self._settings.authenticator is not None:
             try:
-                receive = replay_body(
-                    await read_non_a2a_body(scope, receive, self._settings.request_bytes_max), receive
-                )
+                body = await read_non_a2a_body(scope, receive, self._settings.request_bytes_max, body)
             except ClientGone:
                 return
             except BodyTooLarge:
-                await _too_large(send, self._settings.request_bytes_max)
+                await too_large(send, self._settings.request_bytes_max)
                 return
+            caller = Caller(self._cards.tenant("JSONRPC", scope["path"]), scope[PRINCIPAL])
+            if await self._tasks.names_foreign_task(task_ids.to_check(scope, body), caller):
+                raise forbidden("the request names a task that is not its caller's")
+        scope, body, send = task_ids.for_agent(scope, body, send, self._tasks.run_ids)
+        if body is not None:
+            receive = replay_body(body, receive)
         if (reservation := memory.current()).size:  # the body is kept, but not parsed
             reservation.release(keep=reservation.size // memory.REQUEST_COPIES)
         exchange = _Exchange(self._cards, places, scope, send, call=call, marks=not self._settings.is_gateway)
@@ -188,7 +192,7 @@ class _Exchange:
                     "tasks of A2A 0.1 (tasks/send)", "upgrade the agent and its clients to 0.3 or 1.0"
                 )
             elif self._call and self._marks and _SEND.search(message.get("body", b"")):
-                _warn_unprotected("some messages", _WRONG_ADDRESS)
+                _warn_unprotected("some messages", "they are not valid A2A, or the journal cannot be written")
             return message
 
         async def response(message: Message) -> None:
@@ -214,6 +218,8 @@ class _Exchange:
         if self._marks and self._call and not _value(headers, UNJOURNALLED[0]):
             headers.append(UNJOURNALLED)
         self._head = {"type": "http.response.start", "status": message["status"], "headers": headers}
+        if not self._own_card:
+            self._head[RELAYED] = True
         media = _value(headers, b"content-type").partition(b";")[0].strip().lower()
         is_json = media == b"application/json" or media.endswith(b"+json")
         length = _value(headers, b"content-length")
@@ -292,7 +298,8 @@ def replay_body(body: bytes, receive: Receive) -> Receive:
     return once_more
 
 
-async def _too_large(send: Send, bytes_max: int) -> None:
+async def too_large(send: Send, bytes_max: int) -> None:
+    """Refuses a request that is not known to be A2A for its size."""
     await problem(send, 413, "Payload too large", f"a request may have at most {bytes_max} bytes")
 
 
@@ -311,73 +318,8 @@ def _decompress(headers: Headers, body: bytearray) -> bytes | None:
         return None
 
 
-# -----------------------------------------------------------------------------------------------------------------
-# Proxying of A2A requests straight to the agent while the journal is bypassed.
-#
-# This applies only while the journal cannot be written and the operator allows a bypass. The response is marked as
-# unjournalled. A request that the agent would not understand unchanged, because of its version or binding, is
-# translated instead: see ``Operations.for_request``.
-
-
-class BypassGate:
-    """Proxies the requests that bypass the journal.
-
-    Args:
-        tasks: decides which requests bypass it.
-        agent: reports the bindings that the agent supports.
-        bytes_max: the size limit of a request.
-    """
-
-    def __init__(self, tasks: TaskService, agent: AgentSide, reverse_proxy: ReverseProxy, bytes_max: int) -> None:
-        self._tasks, self._agent, self._reverse_proxy, self._bytes_max = tasks, agent, reverse_proxy, bytes_max
-
-    async def try_bypass(self, places: A2APaths, scope: Scope, receive: Receive, send: Send) -> Receive | None:
-        """Proxies a request to the agent if it bypasses the journal.
-
-        Returns:
-            None if the request was handled; otherwise an ASGI receive that replays its body for the normal path.
-        """
-        try:
-            body = await read_body(scope, receive, self._bytes_max)
-        except ClientGone:
-            return None
-        except BodyTooLarge:
-            await _too_large(send, self._bytes_max)
-            return None
-        replay = replay_body(body, receive)
-        requested = self._requested_task(places, scope, body)
-        if requested is None or not await self._tasks.passes(requested[0]):
-            return replay
-        await self._reverse_proxy.forward(places, scope, replay, send, call=True)
-        return None
-
-    def _requested_task(self, places: A2APaths, scope: Scope, body: bytes) -> tuple[str | None] | None:
-        """Returns ``(task id,)``, or ``(None,)`` for a new task; None if the request cannot be proxied."""
-        try:
-            found = jsontext.parse_request(body) if body else {}
-            if type(found) is not dict or places.legacy_rest.find(scope["method"], scope["path"]):
-                return None
-            if scope["path"] in places.rpc and self._agent.supports_binding("JSONRPC"):
-                operation, params = OPERATIONS.get(str(found.get("method"))), found.get("params")
-            elif self._agent.supports_binding("HTTP+JSON") and (
-                match := places.rest.find(scope["method"], scope["path"])
-            ):
-                operation, params = match.operation, found | match.variables
-            else:
-                return None
-            if operation is None or type(params) is not dict:
-                return None
-            normalise_request(operation.name, params)
-        except (MalformedJson, A2AFault):
-            return None
-        if operation.kind == "send":
-            return (params.get("message", {}).get("taskId") or None,)
-        about_one = operation.kind in ("read", "cancel") and params.get("id")
-        return (params["id"],) if about_one else None
-
-
-async def read_non_a2a_body(scope: Scope, receive: Receive, bytes_max: int) -> bytes:
-    """Reads the body of a request that is to be proxied.
+async def read_non_a2a_body(scope: Scope, receive: Receive, bytes_max: int, body: bytes | None) -> bytes:
+    """Reads the body of a request that is to be proxied, unless it is given.
 
     The agent then sees one client for all tasks, so a call that reached it unjournalled could read or cancel
     anybody's task. Servers accept many spellings of a path and of JSON, so the checks here err towards refusal.
@@ -391,7 +333,8 @@ async def read_non_a2a_body(scope: Scope, receive: Receive, bytes_max: int) -> b
         raise forbidden(_WRONG_ADDRESS)
     if (header(scope, b"content-encoding") or "identity").lower() != "identity":
         raise forbidden("a compressed request is not passed on to the agent: send it uncompressed")
-    body = await read_body(scope, receive, bytes_max) if has_body(scope) else b""
+    if body is None:
+        body = await read_body(scope, receive, bytes_max) if has_body(scope) else b""
     if body:
         await asyncio.to_thread(_check_body, body)  # a large body takes long
     return body

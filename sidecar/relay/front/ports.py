@@ -24,17 +24,13 @@ class AgentSide(Protocol):
     @property
     def source(self) -> CardSource: ...  # noqa: D102
 
-    def supports_binding(self, binding: str) -> bool:
-        """Returns whether the agent understands an A2A 1.0 request that is proxied unchanged over this binding."""
+    @property
+    def is_ready(self) -> bool:
+        """Whether a proxied request is likely to be answered."""
         ...
 
-    async def verify(self, binding: str, headers: Mapping[str, str]) -> None:
-        """Probes the agent, and adds to ``card`` the versions of a binding that it has but does not declare.
-
-        Args:
-            binding: the client's binding; "" to add nothing and only correct a card whose labels are wrong.
-            headers: the client's headers, used for the probes.
-        """
+    def translates(self, binding: str, version: str) -> bool:
+        """Returns whether the sidecar offers clients this binding and version, although the agent lacks it."""
         ...
 
     async def forward(self, scope: Scope, receive: Receive, send: Send) -> None:

@@ -6,20 +6,27 @@ Both HTTP bindings carry them in the same places (A2A §3.2.6), so they share th
 from __future__ import annotations
 
 import re
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+from functools import partial
 from math import inf
 from urllib.parse import parse_qsl, quote, unquote_plus
 
 from bridge.a2a.protocol import extension
-from bridge.a2a.protocol.dialect import V10, VERSION_HEADER, effective_version
+from bridge.a2a.protocol.dialect import V10, VERSION_HEADER, Operation, effective_version
+from bridge.a2a.protocol.params import check_send, history_length
+from bridge.a2a.protocol.routes import ROUTE, Route, tenant_at
+from sidecar.base.exchange import ClientRequest
 from sidecar.base.records import Caller, Json
 from sidecar.base.responses import QUERY
-from sidecar.relay.front.asgi import Headers, Scope, end_to_end, header
+from sidecar.relay.front.asgi import Headers, Scope, end_to_end, header, own_headers
 from sidecar.relay.front.operations import Call
 
 KEEP_ALIVE_MAX_S = 3600
 
 _KEEP_ALIVE = re.compile(r'(?:^|,)\s*dhp-keep-alive\s*=\s*"?([0-9]{1,9})"?\s*(?=[;,]|$)', re.IGNORECASE)
 
+PATH_CHARACTERS = "/!$&'()*+,:;=@"
 _URL_CHARACTERS = "%!$'()*+,/:;=?@[]"
 #: A2A's own query parameters, without case and underscores; a request without a body has more of them.
 _VERSION = frozenset({"a2a-version"})
@@ -39,17 +46,57 @@ PRINCIPAL, QUOTA, WITHHELD = "dhp.principal", "dhp.quota", "dhp.withheld"
 
 
 def check_version(scope: Scope, version: str = V10) -> None:
-    """Checks that the request declares this version of A2A.
+    """Checks that the request declares no other version of A2A. Many agents and clients do without the header.
 
     Raises:
         A2AFault: VersionNotSupported.
     """
-    effective_version(header(scope, b"a2a-version"), _version_in_query(scope), (version,))
+    declared, in_query = header(scope, b"a2a-version"), _version_in_query(scope)
+    if (declared or "").strip() or in_query:
+        effective_version(declared, in_query, (version,))
 
 
-def names_version(scope: Scope) -> bool:
-    """Returns whether a request names its version of A2A, in a header or in its query."""
-    return bool((header(scope, b"a2a-version") or "").strip() or _version_in_query(scope))
+def check_params(operation: Operation, params: Json) -> None:
+    """Raises ``A2AFault`` unless a message is fit for a journal, or a read's parameters are valid."""
+    if operation.kind == "send":
+        check_send(params)
+    elif operation.name == "GetTask":
+        history_length(params)
+
+
+@dataclass(slots=True)
+class Arrival:
+    """An HTTP request that may be A2A, and where it has arrived.
+
+    Attributes:
+        scope: its ASGI scope, after admission.
+        at_agent: the same with the agent's own path.
+        place: names its endpoint if the card does not list that; otherwise "".
+        proxy: passes it to the agent, given its body.
+        may_proxy: returns whether the agent can decide about a request in a binding and version.
+    """
+
+    scope: Scope
+    at_agent: Scope
+    place: str
+    proxy: Callable[[bytes], Awaitable[None]]
+    may_proxy: Callable[[str, str], bool]
+
+    def call(self, params: Json, body: bytes, tenant: str, route: Route, protocol: str) -> Call:
+        """Like ``call_of``, with all that the agent needs to be sent the request as it is."""
+        call = call_of(self.scope, params, len(body), "" if self.place else tenant, protocol)
+        scope, caller = self.at_agent, call.caller
+        path, query = scope.get("raw_path") or quote(scope["path"]).encode(), scope["query_string"]
+        target = (path + b"?" + query if query else path).decode("latin-1")
+        return replace(
+            call,
+            caller=replace(caller, tenant=tenant_at(caller.tenant, self.place)) if self.place else caller,
+            headers={**call.headers, ROUTE: str(route)},
+            request=ClientRequest(scope["method"], target, own_headers(scope), body)
+            if scope["method"] != "HEAD"
+            else None,
+            pass_on=partial(self.proxy, body) if self.may_proxy(route.binding, route.version) else None,
+        )
 
 
 def call_of(scope: Scope, params: Json, size: int, tenant: str, protocol: str = V10) -> Call:

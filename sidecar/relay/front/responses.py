@@ -8,11 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
+from math import inf
 from typing import NamedTuple
 
 from bridge.a2a.protocol.dialect import Operation
-from bridge.a2a.protocol.faults import error_details
+from bridge.a2a.protocol.extension import URI
+from bridge.a2a.protocol.faults import A2AFault, error_details
 from sidecar.base.errors import RpcError
+from sidecar.base.exchange import ResponseTap
 from sidecar.base.net.bodies import BodyTooLarge, ClientGone, read_body
 from sidecar.base.ports import Observer
 from sidecar.base.records import NOT_JOURNALLED, AcceptedMessage, Frame
@@ -21,11 +25,9 @@ from sidecar.relay import legacy
 from sidecar.relay.front.asgi import JSON, Headers, Receive, Scope, Send, respond
 from sidecar.relay.front.errors import Failure, is_final_error, too_large
 from sidecar.relay.front.keepalive import KeptAliveResponse, Outcome, ResponseTracker
-from sidecar.relay.front.operations import Call, Operations
+from sidecar.relay.front.operations import FORWARDED, Call, Operations
 from sidecar.relay.front.request import extension_echo, keep_alive
 from sidecar.relay.front.settings import FrontSettings
-
-KEEP_ALIVE = b": keep-alive\n"
 
 
 class EventStream(KeptAliveResponse):
@@ -42,8 +44,6 @@ class EventStream(KeptAliveResponse):
         after: the bytes after it.
         framed: an error is sent as an ordinary frame, even if it is the first, as A2A 0.3 requires.
     """
-
-    filler = KEEP_ALIVE
 
     def __init__(
         self,
@@ -63,6 +63,10 @@ class EventStream(KeptAliveResponse):
     async def frames(self, batch: Sequence[Frame]) -> None:
         """Writes a batch in one chunk, with one SSE event per frame."""
         before, after = self._before, self._after
+        if not self._is_sse:  # the agent has begun the response with lines of JSON
+            before, after = before.removeprefix(b"\ndata: "), after[:-1]
+            await self._write(b"".join([before + _one_line(event) + after for _, event, *_ in batch]))
+            return
         if batch[0].seq == NOT_JOURNALLED:  # unjournalled events get no id, since a client cannot resume from them
             await self._write(b"".join([before[1:] + _one_line(event) + after for _, event, *_ in batch]))
             return
@@ -73,8 +77,9 @@ class EventStream(KeptAliveResponse):
     async def close(self) -> None:
         """Ends the response."""
         async with self._writing:
-            await self._start()
-            await self._end(b"")
+            if not self._ended:
+                await self._start()
+                await self._end(b"")
 
     async def fail(self, failure: Failure) -> bool:
         """Ends the response with an error: as the whole response if nothing was sent, else as a last frame.
@@ -82,7 +87,11 @@ class EventStream(KeptAliveResponse):
         An error is not a journalled event, so its frame has no id. Returns True: it is always well-formed.
         """
         async with self._writing:
-            if self._framed and (self._started or failure.status == 200):
+            if self._ended:
+                pass
+            elif not self._is_sse:
+                await self._end(_one_line(failure.body) + b"\n")
+            elif self._framed and (self._started or failure.status == 200):
                 await self._start()
                 await self._end(b"data: " + _one_line(failure.body) + b"\n\n")
             elif self._started:
@@ -123,11 +132,11 @@ class BlockingResponse(KeptAliveResponse):
     a later error is not mistaken for a result.
     """
 
-    filler = b" "
-
     async def finish(self, body: bytes) -> None:
         """Writes the value and ends the response."""
         async with self._writing:
+            if self._ended:
+                return
             self._ended = True
             if self._started:
                 await self._send({"type": "http.response.body", "body": body})
@@ -144,6 +153,8 @@ class BlockingResponse(KeptAliveResponse):
             Whether the client received a well-formed error.
         """
         async with self._writing:
+            if self._ended:
+                return True
             self._ended = True
             if not self._started:
                 await respond(self._send, *failure.response(self._headers))
@@ -254,17 +265,29 @@ class Responder:
         Raises:
             Exception: only before the response has started; pass it to ``refuse``.
         """
-        operations = await self._operations.for_request(operation, call)
-        unary = operations.unary.get(operation.name)
-        if unary is not None:
-            body = await wire_format.converted(await unary(call)) or wire_format.empty_result
-            body = wire_format.enclose(body)
-            await respond(
-                send, 200, body, (wire_format.media, *extension_echo(call), *marks(operations, self._observer))
-            )
-        else:
+        journal = await self._operations.locate(operation, call)
+        if call.pass_on is not None and self._operations.is_agents(operation, call, journal):
+            await call.pass_on()
+            return
+        operations = await self._operations.for_request(operation, call, journal)
+        tap = None
+        if operations.is_journalled and call.request is not None and operation.name in FORWARDED:
+            tap = ResponseTap(call.request, BlockingResponse(send, inf))
+            if await self._operations.forward(operation, call, journal, tap) and await tap.deliver_rest():
+                return
+        try:
+            if (unary := operations.unary.get(operation.name)) is not None:
+                body = wire_format.enclose(
+                    await wire_format.converted(await unary(call)) or wire_format.empty_result
+                )
+                headers = (wire_format.media, *extension_echo(call), *marks(operations, self._observer))
+                await respond(send, 200, body, headers)
+                return
             with call.quota.stream() if operation.streaming else nullcontext():
                 await self._respond_kept_alive(operations, operation, call, wire_format, receive, send)
+        except (A2AFault, RpcError):
+            if tap is None or tap.has_result or not await tap.deliver_rest():  # the same as for an unknown id
+                raise
 
     def count_request(self, method: str, *, is_operation: bool = True) -> None:
         """Counts a request under its operation's name, or under a word for one that names none."""
@@ -301,6 +324,14 @@ class Responder:
             )
         else:
             response = BlockingResponse(send, keep_alive_s, wire_format.media, headers)
+        tap = None
+        if operation.kind == "send" and call.request is not None:
+            tap = ResponseTap(call.request, response)
+            call = replace(call, request=None, tap=tap)  # the owner drops a large request once it is sent
+            if URI in call.extensions:  # its events get the task's owner
+                tap.close()
+            elif not applied:
+                response.is_quiet = lambda: tap.awaits_first_response
 
         async def work() -> None:
             sent: AcceptedMessage | None = None
@@ -323,7 +354,11 @@ class Responder:
             if sent is not None:
                 operations.answered(sent)
 
-        outcome = await self._response_tracker.run_watched(work(), receive, response.pulse)
+        try:
+            outcome = await self._response_tracker.run_watched(work(), receive, response.pulse)
+        finally:
+            if tap is not None:
+                tap.close()
         if outcome is Outcome.DRAINED:
             await response.fail(wire_format.failure(DRAINED))
         if operation.streaming:

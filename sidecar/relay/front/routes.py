@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, quote, unquote, urlsplit
 from bridge.a2a.cards import addresses
 from bridge.a2a.cards import card as rules
 from bridge.a2a.protocol import legacy, routes
-from bridge.a2a.protocol.interfaces import Interface, interfaces
+from bridge.a2a.protocol.interfaces import interfaces
 from sidecar.base.records import Json
 from sidecar.relay.front.asgi import Scope
 
@@ -100,8 +100,6 @@ class A2APaths:
         self.rest_paths: tuple[str, ...] = _with_earlier(
             _spellings(rewritten.rest_paths), earlier.rest_paths if earlier else ()
         )
-        variants = (each._replace(url=path) for each in rewritten.dropped for path in _paths_of(each))
-        self.dropped: tuple[Interface, ...] = _with_earlier(variants, earlier.dropped if earlier else ())
         self.usable = bool(rewritten.card["supportedInterfaces"])
         self.legacy: frozenset[str] = rewritten.legacy | (earlier.legacy if earlier else frozenset())
         self._tenants, self._bases = rewritten.tenants, bases
@@ -110,7 +108,6 @@ class A2APaths:
         rest = {base + path for path in self.rest_paths for base in bases}
         self.rest = routes.Routes(rest)
         self.legacy_rest = routes.Routes(rest if "HTTP+JSON" in self.legacy else (), legacy.PATHS)
-        self.bypass = rules.bypass(self.dropped)
         every = rules.card_paths((*self.rpc_paths, *self.rest_paths))
         cards = {base + path for path in (*every, unquote(found_at)) for base in bases}
         self.card = frozenset(cards | {path + "/" for path in cards})
@@ -166,26 +163,11 @@ class A2APaths:
         """Returns whether a request is for the card."""
         return scope["method"] in ("GET", "HEAD") and scope["path"] in self.card
 
-    def undeclared_binding(self, path: str) -> str:
-        """Returns the binding of a POST to this path if the card does not offer it at that address, else ""."""
-        if path in self.rpc:
-            return ""
-        place = path.rstrip("/")
-        if any(base + each == place for each in self.rest_paths for base in self._bases):
-            return "JSONRPC"
-        root, _, verb = path.rpartition("/message:")
-        if verb not in ("send", "stream") or self.legacy_rest.find("POST", path):
-            return ""
-        if root.endswith(legacy.PREFIX) and self.base_of(path) == root.removesuffix(legacy.PREFIX):
-            return "HTTP+JSON"
-        return "HTTP+JSON" if root in self.rpc and not self.rest.find("POST", path) else ""
-
     def is_a2a_path(self, path: str) -> bool:
         """Returns whether a path is an A2A path, for any method."""
         return bool(
             path in self.rpc
             or path in self.card
-            or self.bypass.fullmatch(path)
             or self.rest.allowed_methods(path)
             or self.legacy_rest.allowed_methods(path)
         )
@@ -226,9 +208,3 @@ def _with_earlier(new: Iterable[T], earlier: Iterable[T]) -> tuple[T, ...]:
 def _spellings(paths: Iterable[str]) -> Iterator[str]:
     """Yields the forms in which clients may send a card's paths: each unchanged, and then normalized."""
     return (each for path in paths for each in (path, normalise_path(path)) if each is not None)
-
-
-def _paths_of(interface: Interface) -> Iterable[str]:
-    path = urlsplit(interface.url).path
-    found = normalise_path(path)
-    return (interface.url,) if found is None or found == path.rstrip("/") else (interface.url, found)

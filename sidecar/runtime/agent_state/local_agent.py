@@ -14,6 +14,7 @@ from zlib import crc32
 from bridge.protection import LATE_USE_KEY
 from bridge.steps.history import OldSession
 from sidecar.base.config.options import is_loopback
+from sidecar.base.exchange import ResponseTap
 from sidecar.base.ports import AgentLink
 from sidecar.base.records import Json
 from sidecar.base.util.caches import BoundedDict
@@ -23,6 +24,7 @@ from sidecar.runtime.agent_state.shared_history import ProcessHistory
 from sidecar.runtime.agent_state.unrecorded import UnrecordedWatch
 from sidecar.runtime.agent_state.workers import Pool, WorkerWatch
 from sidecar.runtime.environment import Environment
+from sidecar.runtime.journals.bindings import Binding
 
 REFUSED_RUNS_MAX = 10_000
 REMEMBERED_MAX = 100_000
@@ -129,6 +131,8 @@ class LocalAgent:
 
     Attributes:
         activity: the signs that it is at work.
+        taps: by journal and ``input_label``, or "" for a first message, those of the clients that are connected.
+        run_ids: by public id, its own id of the tasks that it has run under another.
         openings: its runs that have sent no event yet.
         unrecorded: notes what it uses without a recording.
         workers: knows which of its processes has each message.
@@ -146,6 +150,8 @@ class LocalAgent:
     def __init__(self, env: Environment, link: AgentLink) -> None:
         self._env, self.link = env, link
         self.activity = AgentActivity(env.clock.monotonic)
+        self.taps = WeakValueDictionary[tuple[str, str], ResponseTap]()
+        self.run_ids = BoundedDict[str, str](REFUSED_RUNS_MAX)
         self.openings = Openings()
         self.unrecorded = UnrecordedWatch(env)
         self.workers = WorkerWatch(env, lambda: self.process.pool)
@@ -174,6 +180,12 @@ class LocalAgent:
     def gets_tokens(self) -> bool:
         """Whether a message's token is known to reach its hook. A keeper starts the same command again."""
         return self.process.is_hooked or (self._was_hooked and self._env.is_supervised)
+
+    def has_had(self, bound: Binding) -> bool:
+        """Returns whether nothing shows that a run was at another process than the present one."""
+        process = self.process
+        is_same = bound.process == process.id if bound.process and process.id else bound.at >= process.since
+        return bound.endpoint == self.endpoint and is_same
 
     def has_outlived(self, at_ms: int) -> bool:
         """Returns whether a keeper has replaced the process of a Unix time, and the new one has begun to work."""

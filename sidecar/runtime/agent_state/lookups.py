@@ -26,7 +26,7 @@ from sidecar.base.ports import EntryReader, Inbox, TaskCatalog
 from sidecar.base.records import REPLY_KEYS_MAX, Caller, Json, KeyRow, ListQuery, TaskView
 from sidecar.runtime.agent_state.contexts import private_id, reply_key, usable_context
 from sidecar.runtime.agent_state.local_agent import LocalAgent
-from sidecar.runtime.agent_state.task_ids import journal_of
+from sidecar.runtime.agent_state.task_ids import journal_of, was_named_for
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.bindings import Binding, BindingCache
 from sidecar.runtime.journals.credentials import HEADERS
@@ -54,8 +54,8 @@ class AgentContext(NamedTuple):
     unproved: str = ""
 
 
-Visibility = Callable[[Sequence[TaskView], Handoff], Awaitable[list[TaskView]]]
-"""Filters tasks down to those that the handoff's caller may see."""
+Visibility = Callable[[Sequence[TaskView], Handoff, bool], Awaitable[list[TaskView]]]
+"""Filters tasks down to those that the handoff's caller may see; see ``AccessControl.related``."""
 
 
 class ContextLookup:
@@ -75,7 +75,8 @@ class ContextLookup:
         is_private = is_authenticated(caller.principal)
         try:
             found = await self._newest(named, caller, BINDING_LOOKUPS_MAX, int(self._env.config.restores))
-            views = await self._related(found, handoff)
+            asks_agent = handoff.attempts > 1 or not await self._are_in_place(found, handoff)
+            views = await self._related(found, handoff, asks_agent)
             name, tasks, known = "", dict[str, str](), dict[str, str]()
             for view in views:
                 ended = has_ended(view)
@@ -93,9 +94,21 @@ class ContextLookup:
         except StoreError:
             return AgentContext(private_id(caller, named) if is_private else "", views=None)
 
+    async def _are_in_place(self, views: Sequence[TaskView], handoff: Handoff) -> bool:
+        """Returns whether the agent has the newest of a context's other tasks as its client knows it.
+
+        The message then needs nothing from the sidecar, which must not spend its credentials on a question.
+        """
+        view = next((each for each in views if each.task_id != handoff.task_id), None)
+        if view is None or not has_ended(view):
+            return False
+        bound = await self.bindings.of(view.task_id, ended=True)
+        is_whole = not (bound.forgotten or bound.splices) and bound.context in ("", handoff.context)
+        return is_whole and self._agent.has_had(bound)
+
     async def tasks_in(self, context: str, handoff: Handoff, caller: Caller) -> Sequence[TaskView]:
         """Returns the caller's newest tasks and replies in a context, newest first. Raises the store's errors."""
-        return await self._related(await self.all_in(context, caller), handoff) if context else ()
+        return await self._related(await self.all_in(context, caller), handoff, True) if context else ()
 
     async def all_in(self, context: str, caller: Caller) -> Sequence[TaskView]:
         """Like ``tasks_in``, with the tasks of credentials that are not proved to be the caller's."""
@@ -142,21 +155,22 @@ class ContextLookup:
         """Maps the public ids in the messages' ``referenceTaskIds`` to the local agent's ids.
 
         Omits tasks that this agent did not run, tasks of other callers, and lookups that fail. The agent
-        cannot separate authenticated callers, and it knows an adopted task by its public id. For them, every id
-        that may be another caller's becomes one that the agent does not know.
+        cannot separate authenticated callers. For them, every id that may be another caller's becomes one that the
+        agent does not know. The result also has the ended task that the first message continues.
         """
         named = references_of(handoff)
-        if not named:
-            return {}
         known = {task: private_id(caller, task) for task in named if is_authenticated(caller.principal)}
+        with suppress(StoreError):
+            if (earlier := handoff.dispatched.get("follows")) and (view := await self._store.view(earlier)):
+                known |= await self._local_binding(view)
         for task in named[:BINDING_LOOKUPS_MAX]:
             with suppress(StoreError):
-                view = await self._store.view(task)
-                if view is None or not view.listed:
-                    view = await self._store.view(await journal_of(self._store, task))
-                if view is None or await self._is_callers(view, handoff, caller):
+                view = await self._store.view(await journal_of(self._store, task))
+                if view is not None and await self._is_callers(view, handoff, caller):
                     known.pop(task, None)
-                    known |= {} if view is None else await self._local_binding(view)
+                    known |= await self._local_binding(view)
+                elif view is None and await was_named_for(self._store, task, caller):
+                    known.pop(task, None)
         return known
 
     async def accepted_at(self, task: str) -> int:
@@ -169,7 +183,7 @@ class ContextLookup:
         return [each for each in views if await self.accepted_at(each.task_id) < at_ms]
 
     async def _is_callers(self, view: TaskView, handoff: Handoff, caller: Caller) -> bool:
-        return Caller(view.tenant, view.principal) == caller and bool(await self._related([view], handoff))
+        return Caller(view.tenant, view.principal) == caller and bool(await self._related([view], handoff, True))
 
     async def _local_binding(self, view: TaskView, bound: Binding | None = None) -> Mapping[str, str]:
         bound = bound or await self.bindings.of(view.task_id, ended=has_ended(view))
@@ -177,7 +191,7 @@ class ContextLookup:
         process = self._agent.process
         if view.task_id in process.rehearsed and not (process.id and bound.process == process.id):
             task, _ = process.rehearsed[view.task_id]
-        return {public_id(view.task_id): task} if task else {}
+        return {bound.named or public_id(view.task_id): task} if task else {}
 
 
 def references_of(handoff: Handoff) -> list[str]:
@@ -185,7 +199,7 @@ def references_of(handoff: Handoff) -> list[str]:
     inputs = (each for each in reversed(handoff.inputs) if not handoff.was_refused(each))
     bodies = (*inputs, handoff.dispatched["intent"]["inputs"])
     reference_lists = [(body.get("message") or {}).get("referenceTaskIds") or () for body in bodies]
-    return [*dict.fromkeys(task for each in reference_lists for task in each if task != handoff.task_id)]
+    return [*dict.fromkeys(task for each in reference_lists for task in each if task != handoff.public)]
 
 
 def has_ended(view: TaskView) -> bool:

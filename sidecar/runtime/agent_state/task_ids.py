@@ -1,24 +1,36 @@
-"""The task ids that are in use: those that clients have chosen, and those that agents have given their runs.
+"""The public task ids that are in use, and the journals to which they lead.
 
-Each has a row among the message keys, which outlive the erasure and the purge of their task. The row holds only a
-hash of an agent's id. Generation 0 is an agent's id; the later ones are the journals of a chosen id.
+A journal's id is derived from its first message, before an agent has named the task. Each other id has rows among
+the message keys, which outlive the erasure and the purge of their task:
+
+- a *named* row leads from the id that the agent gave a task in its first run. It holds that id and its caller;
+- a *chosen* row leads from a message's ``taskId`` to the journal that this message began;
+- a *run* row, of generation 0, only marks an id of another run as used.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from uuid import uuid4
 from zlib import crc32
 
-from bridge.a2a.auth.access import Answer
-from bridge.lifecycle.chosen_ids import JOURNAL_ID_LONGEST, as_uuid, chosen_id, journal_id, public_id
+from bridge.a2a.auth.access import UNIQUE_ID_CHARACTERS, Answer
+from bridge.lifecycle.chosen_ids import JOURNAL_ID_LONGEST, as_uuid, chosen_id, is_reserved, journal_id, public_id
 from bridge.lifecycle.envelope import MessageKey, key_hash
-from bridge.lifecycle.states import State
-from sidecar.base.errors import StoreUnavailable
+from bridge.lifecycle.states import FINAL, State
+from sidecar.base.errors import StoreError, StoreUnavailable
 from sidecar.base.ports import TaskCatalog
-from sidecar.base.records import Json, KeyRow
+from sidecar.base.records import Caller, Json, KeyRow
+from sidecar.base.util.caches import BoundedDict
+from sidecar.runtime.environment import Environment
+from sidecar.runtime.sessions import PeerDirectory
 
 COMMIT_POLL_S, COMMIT_POLLS_MAX = 0.05, 100
+TAKEN_MAX = 2_000
+NAMED = "named "
+"""Begins the intent of a named row. The caller's digest, a space and the id follow."""
+_CHOSEN = "chosen"
 _TIE_BITS = 10
 
 
@@ -27,9 +39,9 @@ def id_key(task: str) -> str:
     return key_hash(MessageKey("", "task id", None, as_uuid(task) or task))
 
 
-def rows_of_run(agent_task: str, journal: str) -> list[KeyRow]:
+def rows_of_run(agent_task: str, public: str, journal: str) -> list[KeyRow]:
     """Returns the row that marks an agent's id as used, unless it is the task's public id."""
-    is_own = not agent_task or agent_task == public_id(journal)
+    is_own = not agent_task or agent_task == public
     return [] if is_own else [KeyRow(id_key(agent_task), 0, journal, "run", True)]
 
 
@@ -52,42 +64,109 @@ def rows_of_dispatch(dispatched: Json) -> list[KeyRow]:
         return []
     journal = dispatched["task"]
     number = 0 if journal == chosen else int(journal.rpartition(".try")[2])
-    return [KeyRow(id_key(chosen), number + 1, journal, "chosen", True)]
+    return [KeyRow(id_key(chosen), number + 1, journal, _CHOSEN, True)]
+
+
+def row_of_name(public: str, journal: str, caller: Caller, at_ms: int) -> KeyRow:
+    """Returns the row that leads to a journal from the id that its agent has given the task."""
+    intent = f"{NAMED}{caller_digest(caller)} {public}"
+    return KeyRow(id_key(public), generation_at(at_ms, journal), journal, intent, True)
+
+
+def caller_digest(caller: Caller) -> str:
+    """Returns a caller as a named row holds it."""
+    return key_hash(MessageKey(caller.tenant, caller.principal, None, ""))[:32]
+
+
+def _named(rows: Sequence[KeyRow], task: str) -> KeyRow | None:
+    """Returns the row of the task that an agent has given this id. If two have raced for it, neither has it."""
+    found = [row for row in rows if row.intent.startswith(NAMED) and row.intent.split(" ", 2)[2] == task]
+    return found[0] if len({row.task_id for row in found}) == 1 else None
+
+
+def _last_number(rows: Sequence[KeyRow], task: str) -> int:
+    """Returns the number of the newest journal whose first message has named this id, or -1."""
+    chosen = (row for row in rows if row.intent == _CHOSEN and public_id(row.task_id) == task)
+    return max((row.generation for row in chosen), default=0) - 1
 
 
 async def journal_of(store: TaskCatalog, task: str) -> str:
-    """Returns the id of the newest journal for a public id. It checks no access."""
-    rows = [row for row in await store.keys(id_key(task)) if row.generation and public_id(row.task_id) == task]
-    if not rows:
-        return task
-    number = rows[-1].generation - 1
-    # A replica that has caught up with a journal lacks its row.
-    while (view := await store.view(journal_id(task, number))) is not None and not view.listed:
-        if await store.view(journal_id(task, number + 1)) is None:
-            break
-        number += 1
-    return journal_id(task, number)
+    """Returns the newest journal that shows a task under this public id, or else the id. It checks no access."""
+    rows = await store.keys(id_key(task))
+    last = _last_number(rows, task)
+    while last >= 0 and await store.view(journal_id(task, last + 1)) is not None:
+        last += 1  # a replica that has caught up with a journal lacks its row
+    for number in range(last, -1, -1):
+        view = await store.view(journal_id(task, number))
+        if view is not None and (view.listed or view.state not in FINAL):
+            return view.task_id
+    if (named := _named(rows, task)) is not None:
+        return named.task_id
+    return journal_id(task, last) if last >= 0 and await store.view(task) is None else task
 
 
-async def free_journal(store: TaskCatalog, chosen: str) -> str:
-    """Returns the id for the journal of a new task with a chosen id; "" if the id is in use or too long.
+async def was_named_for(store: TaskCatalog, task: str, caller: Caller) -> bool:
+    """Returns whether an agent has given this id to a task of the caller, whose journal may be gone."""
+    named = _named(await store.keys(id_key(task)), task)
+    return named is not None and named.intent.startswith(NAMED + caller_digest(caller))
+
+
+async def is_named_for_another(store: TaskCatalog, task: str, caller: Caller) -> bool:
+    """Returns whether an agent has given this id, in any spelling, to a task of another caller."""
+    named = [row.intent for row in await store.keys(id_key(task)) if row.intent.startswith(NAMED)]
+    return not all(each.startswith(NAMED + caller_digest(caller)) for each in named)
+
+
+class TaskNames:
+    """Decides whether the id that an agent has given a task becomes its public id."""
+
+    def __init__(self, env: Environment, peers: PeerDirectory, store: TaskCatalog) -> None:
+        self._env, self._peers, self._store = env, peers, store
+        self._taken = BoundedDict[str, None](TAKEN_MAX)  # their rows may not be committed yet
+
+    async def take(self, task: str) -> bool:
+        """Returns whether no task has had this id, in any spelling. The caller then commits ``row_of_name``."""
+        key = id_key(task)
+        if key in self._taken or len(task) > JOURNAL_ID_LONGEST or not task.isprintable() or is_reserved(task):
+            return False
+        self._taken[key] = None
+        try:
+            if len(task) < UNIQUE_ID_CHARACTERS and not await self._is_alone():
+                return False  # another agent may count too, and be at the same number
+            return not await self._store.all_keys(key) and await self._store.handoff_row(journal_id(task)) is None
+        except StoreError:
+            return False
+
+    async def _is_alone(self) -> bool:
+        config = self._env.config
+        return not (config.peer_urls or config.store.remote) and len(await self._peers.live_sessions()) <= 1
+
+
+async def free_journal(store: TaskCatalog, chosen: str, *, follows: bool) -> str:
+    """Returns the id for the journal of a message that names a task without an open journal; "" if there is none.
+
+    Args:
+        store: has the rows.
+        chosen: the message's ``taskId``.
+        follows: the caller may continue the tasks that have had this id. Otherwise the id must be new.
 
     Raises:
         StoreError: the store is not certain.
     """
-    if len(journal_id(chosen)) > JOURNAL_ID_LONGEST:
+    if len(journal_id(chosen, 1 if follows else 0)) > JOURNAL_ID_LONGEST:
         return ""
     rows = await store.all_keys(id_key(chosen))
-    if any(not row.generation or public_id(row.task_id) != chosen for row in rows):
+    if not follows and any(row.intent != _CHOSEN or public_id(row.task_id) != chosen for row in rows):
         return ""
-    for other in {chosen, chosen.lower() if as_uuid(chosen) else chosen} - {journal_id(chosen)}:
-        if await store.handoff_row(other) is not None:  # a derived or an adopted id
+    for other in () if follows else {chosen, chosen.lower() if as_uuid(chosen) else chosen} - {journal_id(chosen)}:
+        if await store.handoff_row(other) is not None:  # a derived id
             return ""
-    number, polls = rows[-1].generation - 1 if rows else 0, 0
+    number, polls = max(_last_number(rows, chosen), int(follows)), 0
     while (row := await store.handoff_row(journal_id(chosen, number))) is not None and row.voter.tip.seq:
-        if row.voter.purged or not rows or row.state not in (State.REPLY, State.EXPIRED):
+        is_refusal = bool(rows) and not row.voter.purged and row.state in (State.REPLY, State.EXPIRED)
+        if not (is_refusal or (follows and (row.voter.purged or row.state in FINAL))):
             return ""
-        if row.terminal:
+        if row.terminal or row.voter.purged:
             number += 1
         elif (polls := polls + 1) < COMMIT_POLLS_MAX:  # a replica learns of the commit after the client
             await asyncio.sleep(COMMIT_POLL_S)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+import re
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -13,24 +14,32 @@ from uuid import NAMESPACE_OID, uuid5
 
 from bridge.a2a.auth.access import Answer
 from bridge.a2a.auth.credentials import Pairs
-from bridge.a2a.protocol.dialect import COMPLETED, EXTENSIONS_HEADER, state_of
+from bridge.a2a.protocol.dialect import (
+    COMPLETED,
+    EXTENSIONS_HEADER,
+    context_id_of,
+    state_of,
+    task_id_of,
+)
 from bridge.a2a.protocol.faults import ERRORS, error_object
+from bridge.a2a.protocol.routes import ROUTE
 from bridge.a2a.reconciliation.run_reconciler import RunReconciler
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.a2a.task.ids import IdMap
 from bridge.a2a.task.journal_fold import submitted_event
 from bridge.a2a.turns.repeats import unchecked_uses
 from bridge.a2a.turns.resume import (
-    PROBED,
     Attempt,
     Progress,
+    changed_ids,
     delivered,
     first_message,
     followup_message,
     resume_message,
     unary_message,
+    with_ids,
 )
-from bridge.lifecycle.chosen_ids import chosen_id, public_id
+from bridge.lifecycle.chosen_ids import chosen_id
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import DEQUEUED
 from bridge.lifecycle.states import State
@@ -38,6 +47,7 @@ from bridge.principals import is_authenticated
 from bridge.run.state import Request, RequestKind
 from sidecar.base.config.secret_files import read_authorization
 from sidecar.base.errors import AgentBusy, AgentError, AgentRefuses, AgentTimeout, SecretUnreadable
+from sidecar.base.exchange import Relayed, ResponseTap
 from sidecar.base.ports import AgentRun, EndedRun, EndKind, Probe, RunEnd
 from sidecar.base.records import Json
 from sidecar.base.responses import CALLER, QUERY
@@ -45,16 +55,17 @@ from sidecar.runtime.agent_state.inquiries import Question, in_tenant, query_loc
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.openings import Opening
 from sidecar.runtime.agent_state.runs import Run, Runs, Zombie, messages_of, token_of_run
-from sidecar.runtime.agent_state.task_ids import id_for_run
+from sidecar.runtime.agent_state.task_ids import TaskNames, id_for_run
 from sidecar.runtime.agent_state.traces import TraceReservations
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.acceptance import Acceptance
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.execution.responses import TaskResponses, error_of, seal_response
-from sidecar.runtime.journals.credentials import HEADERS, ClientCredentials, put_in_force
+from sidecar.runtime.journals.credentials import HEADERS, REQUEST_BYTES_MAX, ClientCredentials, put_in_force
 from sidecar.runtime.journals.journal import OwnedJournal
 from sidecar.runtime.journals.notices import not_found, retryable
+from sidecar.runtime.journals.streams import input_label
 from sidecar.runtime.journals.views import ViewBuilder
 
 log = logging.getLogger(__name__)
@@ -78,7 +89,7 @@ class RequestBuilder:
         handoff = self._journal.handoff
         bound = handoff.binding
         known = ("", "") if rerun else (bound.task, bound.context)
-        ids = IdMap(public_id(handoff.task_id), viewer.context_id, *known)
+        ids = IdMap(handoff.public, viewer.context_id, *known)
         ids.renamed = {} if rerun else self._renamed()
         seed = self._initial_task(viewer)
         fresh = not rerun and handoff.attempts <= 1
@@ -148,7 +159,7 @@ class RequestBuilder:
 
     def _initial_task(self, viewer: ViewBuilder) -> Json:
         message = self._journal.handoff.dispatched["intent"]["inputs"].get("message") or {}
-        task: Json = submitted_event(self._journal.task_id, viewer.context_id, message)["task"]
+        task: Json = submitted_event(self._journal.handoff.public, viewer.context_id, message)["task"]
         return task
 
 
@@ -168,6 +179,7 @@ def _in_tenant(message: Json, relay: Relay) -> Json:
 
 
 BUSY_POLL_S = 0.2
+_SIGNS_BODY = re.compile("signature|hmac|digest")
 
 
 class StoredHeaders:
@@ -185,6 +197,8 @@ class StoredHeaders:
         sealed = next((each[HEADERS] for each in bodies if each.get(HEADERS)), "")
         extensions = ", ".join(handoff.dispatched.get("extensions") or ())
         stored = {**({EXTENSIONS_HEADER.lower(): extensions} if extensions else {}), **self._unsealed(sealed)}
+        if route := handoff.dispatched.get("route"):
+            stored.setdefault(ROUTE, route)
         if not entry and (query := self._unsealed(handoff.dispatched.get(HEADERS, "")).get(QUERY)):
             stored.setdefault(QUERY, query)  # the query may select the agent, and a cancel need not repeat it
         if is_authenticated(principal := handoff.dispatched["key"]["principal"]):
@@ -233,17 +247,19 @@ class TaskAgentClient(StoredHeaders):
 
     Attributes:
         recorded_run: the run whose calls the recording proxy attributes to this task, if there is one.
+        tap: that of the client whose own request was the run's last, if the client is to get the response.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917
         self, env: Environment, agent: LocalAgent, credentials: ClientCredentials, runs: Runs,
-        traces: TraceReservations, journal: OwnedJournal, tenant: str, background: BackgroundTasks,
+        traces: TraceReservations, names: TaskNames, journal: OwnedJournal, tenant: str, background: BackgroundTasks,
     ) -> None:  # fmt: skip
         super().__init__(credentials, journal.handoff)
         self._env, self._agent, self._runs, self._traces = env, agent, runs, traces
         self._acceptance = Acceptance(env, agent, credentials, journal, background)
-        self._journal, self._tenant = journal, tenant
+        self._names, self._journal, self._tenant = names, journal, tenant
         self.recorded_run: Run | None = None
+        self.tap: ResponseTap | None = None
         self._opening: Opening | None = None
         self._responses = TaskResponses(env, credentials, journal)
         self._busy_until = 0.0
@@ -324,10 +340,16 @@ class TaskAgentClient(StoredHeaders):
             zombie.ended = handoff.cancel is not None and not (stopped or self._journal.lost.is_set())
         self._runs.detach(run, zombie)
 
-    async def start(self, params: Json, request: Request, *, begun: bool = True) -> AgentRun:
+    async def start(
+        self, params: Json, request: Request, relay: Relay | None = None, *, begun: bool = True
+    ) -> AgentRun:
         """Sends a message to the agent.
 
-        ``begun`` says that an agent has accepted the task's first message.
+        Args:
+            params: with the agent's ids.
+            request: says which message it is.
+            relay: journals the response; None for a message that is sent beside the run's own request.
+            begun: an agent has accepted the task's first message.
         """
         # A message that no agent has accepted yet goes out with its own headers only. Otherwise any caller could
         # get in with another caller's credentials.
@@ -345,15 +367,20 @@ class TaskAgentClient(StoredHeaders):
         )
         dispatched = self._handoff.dispatched
         if chosen_id(dispatched):
-            named = await self._with_task_id(params, request, client_headers)
+            named = await self._with_task_id(params, request, client_headers, relay)
             if isinstance(named, RunEnd):
                 return EndedRun(named)
             params = named
         source = request.input if request.kind is RequestKind.FOLLOW else dispatched["intent"]["inputs"]
-        unary = unary_message(params, source) if dispatched.get("unary") else None
+        is_unary = source.get("unary", dispatched.get("unary"))
+        unary = unary_message(params, source) if is_unary else None
         if request.kind is not RequestKind.FOLLOW:
             await self._offer_server_ids()
-        run = await self._agent.link.start(params, headers, unary, probes=dispatched.get("unary") == PROBED)
+        relayed = self._own_request(params, source, request, relay, headers)
+        has_webhook = self._handoff.push is not None and bool(self._handoff.push.receivers)
+        run = await self._agent.link.start(
+            params, headers, unary, relayed=relayed, needs_events=has_webhook and not relayed
+        )
         if request.kind is not RequestKind.FOLLOW:
             if self._env.config.max_running:
                 run = self._opening = self._agent.openings.track(
@@ -368,31 +395,65 @@ class TaskAgentClient(StoredHeaders):
             return self._acceptance.watch_later_message(run, put_in_force(source))
         return run
 
-    async def _with_task_id(self, params: Json, request: Request, headers: Mapping[str, str]) -> Json | RunEnd:
+    def _own_request(
+        self, params: Json, source: Json, request: Request, relay: Relay | None, headers: Mapping[str, str]
+    ) -> Relayed | None:
+        """Returns the client's own request for a message, with the run's ids; None if it cannot stand for it."""
+        is_later, task = request.kind is RequestKind.FOLLOW, self._journal.task_id
+        label = input_label(source["id"], source.get("digest", "")) if is_later else ""
+        tap = self._agent.taps.get((task, label)) if request.position or not is_later else None
+        own = tap.request if tap is not None else None
+        if own is None and not is_later:
+            own = self._credentials.stored_request(self._handoff.dispatched)
+        ids = None if own is None else changed_ids(params, source)
+        if ids is not None and "contextId" in ids and not source["message"].get("contextId"):
+            is_implied = is_later and relay is not None and ids["contextId"] == relay.ids.public_context
+            if is_implied or any(map(_SIGNS_BODY.search, headers)):
+                del ids["contextId"]
+        if tap is not None:
+            is_unseen = relay is not None and (is_later or not (relay.run.shown.begun or relay.run.shown.replies))
+            if ids == {} and is_unseen:
+                self.tap, tap.journal = tap, self._journal
+            else:
+                tap.close()
+            if own is not None and len(own.body) > REQUEST_BYTES_MAX:
+                tap.request = None
+        if own is None or ids is None:
+            return None
+        body = with_ids(own.body, ids) if ids else own.body
+        return None if body is None else Relayed(own._replace(body=body), tap)
+
+    async def _with_task_id(
+        self, params: Json, request: Request, headers: Mapping[str, str], relay: Relay | None
+    ) -> Json | RunEnd:
         """Names the task in a message to an agent whose clients choose ids, or refuses the message.
 
         Such an agent begins a task for an id that it lacks, and continues one that it has, whichever was meant.
         """
-        handoff, task = self._handoff, public_id(self._handoff.task_id)
+        handoff, task = self._handoff, self._handoff.public
         refusal = RunEnd(EndKind.RPC_FAILURE, "task not found", error=not_found(task).error_object())
         if request.kind is RequestKind.FOLLOW:
             # Only once for a message, since some agents show no task at all.
-            if request.position and request.position not in self._denied:
+            if request.position and request.position not in self._denied and "follows" not in handoff.dispatched:
                 with suppress(AgentError):
                     if await self.get(params["message"].get("taskId", task), history=False) is None:
                         self._denied.add(request.position)
                         return refusal
             return params
-        question = Question("GetTask", in_tenant(self._tenant, id=task), headers)
-        answer = (await query_local_agent(self._agent.link, question)).answer
-        if self._has_started or handoff.attempts > 1 or handoff.fork:
-            task = id_for_run(task, answer)
-        elif answer is Answer.FOUND:
-            return refusal
-        elif answer is Answer.SILENT and CALLER in headers and await self._agent.link.probe() is not Probe.REFUSED:
-            # The agent cannot tell callers apart, and the id may be that of another caller's task.
-            text = f"The agent did not say whether it has task {task}: send the message again."
-            return replace(refusal, error=error_object("Internal", text, retryable("agent_unavailable")))
+        is_rerun = self._has_started or handoff.attempts > 1 or handoff.fork
+        if "follows" in handoff.dispatched:
+            task = relay.ids.others.get(task, task) if relay is not None else task
+        elif is_rerun or CALLER in headers:
+            question = Question("GetTask", in_tenant(self._tenant, id=task), headers)
+            reply = await query_local_agent(self._agent.link, question)
+            earlier = reply.tasks[task].messages[:1] if task in reply.tasks else ()
+            if is_rerun:  # unless the message has continued a task that only the agent had
+                task = task if {*earlier} - {params["message"]["messageId"]} else id_for_run(task, reply.answer)
+            elif reply.answer is Answer.FOUND:  # the agent cannot tell callers apart, and it may be another's
+                return refusal
+            elif reply.answer is Answer.SILENT and await self._agent.link.probe() is not Probe.REFUSED:
+                text = f"The agent did not say whether it has task {task}: send the message again."
+                return replace(refusal, error=error_object("Internal", text, retryable("agent_unavailable")))
         self._has_started = True
         return {**params, "message": {**params["message"], "taskId": task}}
 
@@ -414,6 +475,29 @@ class TaskAgentClient(StoredHeaders):
                 run.server_ids = {f"stored {key}": each for key, each in ids.items()}
             for each in [each for each in zombies.values() if each.agent_task in run.server_ids.values()]:
                 del zombies[each.token]  # the new run would be taken for it
+
+    async def name_task(self, relay: Relay, events: Sequence[Json]) -> None:
+        """Makes the first ids in a run's events the public ones, unless another task may have that id."""
+        if relay.run.shown.begun or not (event := next(filter(task_id_of, events), None)):
+            return
+        task, context = task_id_of(event), context_id_of(event)
+        if self.tap is not None and self.tap.is_open and "message" not in event and context:
+            relay.take_context(context)
+        # ``/run`` has told an agent with the extension the journal's id.
+        if relay.may_name_task and not self._agent.link.durable and await self._names.take(task):
+            relay.name_task(task)
+
+    def note_run_id(self, ids: IdMap) -> None:
+        """Keeps ``LocalAgent.run_ids`` current."""
+        if ids.agent_task in ("", ids.public_task):
+            self._agent.run_ids.pop(ids.public_task, None)
+        else:
+            self._agent.run_ids[ids.public_task] = ids.agent_task
+
+    @property
+    def has_credentials(self) -> bool:
+        """Whether the task runs with credentials of its client, which may be good for one request only."""
+        return bool(self._secrets(self._newest_in_force()))
 
     def leave_opening(self, *, is_named: bool) -> None:
         """Keeps a slot for a run that is left before its first event is journalled.
@@ -471,6 +555,8 @@ class TaskAgentClient(StoredHeaders):
 
     async def cancel(self, agent_task: str) -> Json | None:
         """Cancels a run. Returns None if it is unknown or not cancelable. Raises the link's errors."""
+        if (self._handoff.cancel or {}).get("sent") and agent_task == self._handoff.public:
+            return None
         metadata = (self._handoff.cancel or {}).get("metadata")
         return await self._agent.link.cancel(
             agent_task, self._task_headers(), tenant=self._tenant, metadata=metadata

@@ -24,13 +24,14 @@ from bridge.a2a.protocol.dialect import (
     status_of,
 )
 from bridge.a2a.protocol.faults import error_object
+from bridge.a2a.protocol.routes import own_tenant
 from bridge.a2a.reconciliation.notices import OTHER_AGENT, REPLAY
 from bridge.a2a.turns.overlap import OverlapFilter
 from bridge.calls.stored.ledger import REVIEW_ENTRY
 from bridge.jsontext import write
 from bridge.lifecycle import answered
 from bridge.lifecycle.sender import doubt_entry
-from bridge.lifecycle.states import State
+from bridge.lifecycle.states import GIVEN_UP, State
 from bridge.run import actions as do
 from bridge.run import inputs as on
 from bridge.run.rules import CANCEL_GRACE_MS, LAG_MS
@@ -115,6 +116,8 @@ class AgentOperations:
 
     async def prepare(self) -> on.Prepared:
         """Carries out ``Prepare``."""
+        if self.client.tap is not None:
+            self.client.tap.forget()
         await self.run_canceled()
         async with self.output.loaded(self.relay.run):
             self.relay = self._requests.relay(self._viewer, rerun=True)
@@ -150,6 +153,8 @@ class AgentOperations:
         bound = relay.begin_request(fresh=request.starts_run, hook=members)
         if not is_bound_already:
             journal.write([bound], self._viewer.row)
+        if own_tenant(tenant := self._viewer.caller.tenant) != tenant and not journal.handoff.has_format:
+            journal.write_calls()  # release 0.6.0 would send the message to the card's endpoint
         if self._env.config.reviews_unrecorded and not journal.handoff.coverage.asks_review:
             journal.write_calls(write(REVIEW_ENTRY))
         if request.starts_run:
@@ -403,7 +408,7 @@ class AgentOperations:
         is_placeholder = not (handoff.accepted or shown.statuses or shown.artifacts)  # such as the queue shows
         self._refused_at = self._agent.link.refused_at
         with self._run_lives():
-            run = await self.client.start(message, request, begun=shown.begun and not is_placeholder)
+            run = await self.client.start(message, request, self.relay, begun=shown.begun and not is_placeholder)
         del message  # it may be large, and the first event may be hours away
         return await self._follow(run, None)
 
@@ -522,6 +527,11 @@ class AgentOperations:
     def detach(self, *, alive: bool) -> None:
         """Frees the resources of the run, for ``Detach``."""
         self.close_stream()
+        if (tap := self.client.tap) is not None and (alive or self._journal.handoff.state in GIVEN_UP):
+            tap.forget()
+        elif tap is not None:
+            tap.stop()
+        self.client.tap = None
         self._stream = self._overlap = self._follow_ups.feed = None
         self.output.end_rerun()
         self._agent.unrecorded.note_detached(self._journal)
@@ -588,6 +598,7 @@ class AgentOperations:
             await self._follow_ups.before_end([{"task": task}], relay, task, missing)
         async with self.output.loaded(relay.run):
             relay.snapshot(task)
+        self.client.note_run_id(relay.ids)
         if relay.entry_count > entries_before:
             self._note_progress()
         waits = relay.run.shown.awaits(task) and not relay.run.at_interim_question

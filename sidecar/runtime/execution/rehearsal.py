@@ -27,8 +27,6 @@ from bridge.a2a.turns.conversation import TaskTurns
 from bridge.a2a.turns.resume import Attempt, as_opening, followup_message, unary_message
 from bridge.a2a.turns.turn_end import TurnEnd
 from bridge.calls.identity.attribution import tagged
-from bridge.jsontext import object_at
-from bridge.lifecycle.chosen_ids import public_id
 from bridge.steps.warm_up import has_read
 from sidecar.base.errors import AgentError, AgentUnavailable
 from sidecar.base.ports import EndKind
@@ -85,7 +83,7 @@ class Rehearsal:
         self.missed = False
         if any(turn.unasked for turn in task.turns):
             return "a message was sent while the agent worked, at a point that cannot be repeated"
-        ids = IdMap(public_id(task.task_id), context.public_context, "", context.agent_context)
+        ids = IdMap(task.public, context.public_context, "", context.agent_context)
         ids.others, self.has_played = context.others, True
         async with self._runs.rehearsal(task.task_id, [turn.params["message"] for turn in task.turns]) as run:
             prepare(run)
@@ -118,8 +116,8 @@ class Rehearsal:
         part_ids = PartIds(task.questions, self._env.config.record.rules().masks)
         again, differs = TaskTurns(task.task_id), False
         await self._offer_server_ids(run)
-        first_id = ""
-        if task.has_chosen_id:
+        first_id = ids.others.get(ids.public_task, "")  # the message has continued an ended task
+        if task.has_chosen_id and not first_id:
             question = Question("GetTask", in_tenant(self._tenant, id=ids.public_task), self._headers)
             first_id = id_for_run(ids.public_task, (await query_local_agent(self._link, question)).answer)
         for turn in task.turns:
@@ -133,8 +131,7 @@ class Rehearsal:
                 params["message"].setdefault("taskId", first_id)
             delivery, events = self._agent.workers.expect(run), list[Json]()
             params, headers = part_ids.to_agent(params), tagged(self._headers, run.token, rerun=True)
-            streams = object_at(self._link.card or {}, "capabilities").get("streaming") is True
-            unary = unary_message(params, turn.params) if task.is_probed and streams else None
+            unary = unary_message(params, turn.params) if task.is_unary else None
             try:
                 status = await self._send(params, unary, ids, headers, events)
             except AgentError as error:
@@ -176,7 +173,7 @@ class Rehearsal:
             AgentError: the agent refused the message, or lost its task.
         """
         link, turn, status, named = self._link, TurnEnd(has_task=bool(ids.agent_task)), Json(), False
-        agent_run, has_replied = await link.start(params, headers, unary, probes=True), False
+        agent_run, has_replied = await link.start(params, headers, unary), False
         reader = TurnReader(agent_run, turn)
         try:
             while not reader.done:

@@ -51,9 +51,11 @@ from bridge.a2a.task.ids import IdMap
 from bridge.a2a.task.journal_fold import advance
 from bridge.a2a.turns.artifact_ids import UnnamedArtifacts
 from bridge.a2a.turns.side_response import SideResponse, mark_working
+from bridge.calls.stored.ledger import FORMAT_ENTRY
 from bridge.errors import BridgeError
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
+from bridge.lifecycle.chosen_ids import chosen_id, public_id
 from bridge.lifecycle.states import GIVEN_UP, TRANSITIONS, State
 from bridge.protection import in_words, may_meet_changed_files, repeated_uses
 from bridge.review import open_question
@@ -63,7 +65,7 @@ from sidecar.base.records import Json, KeyRow
 from sidecar.base.util.command_line import visible
 from sidecar.runtime.agent_state.contexts import reply_row
 from sidecar.runtime.agent_state.local_agent import AgentProcess
-from sidecar.runtime.agent_state.task_ids import rows_of_run
+from sidecar.runtime.agent_state.task_ids import row_of_name, rows_of_run
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import OwnedJournal
 from sidecar.runtime.journals.views import ViewBuilder
@@ -90,6 +92,8 @@ class Relay:
         entry_count: the number of entries that this run has produced, as a measure of progress.
         part_ids: translates the ids in a re-run's data parts; None for a first run, or without masks.
         check_output: see ``runs.OutputGuard.check``.
+        positions: by the ``id`` of each event of the last batch that it has taken, the position of its last entry.
+        expected_cancel: see ``Owner.expecting_cancel``.
         splices: that member of its ``bound`` entries; see ``bridge.resume.requests``.
     """
 
@@ -123,6 +127,10 @@ class Relay:
         self._doubted_loss: Json | None = None  # a ``/forgotten`` notice that waits for the run's first prompt
         self._recipient: AgentProcess | None = None
         self._keys: list[KeyRow] = []
+        self._is_naming = False  # no entry has the public id yet
+        self._of_stream: Json = {}
+        self.positions: dict[int, int] = {}
+        self.expected_cancel: Json | None = None
 
     @property
     def is_terminal(self) -> bool:
@@ -158,6 +166,38 @@ class Relay:
             self._notices.begin_run(was_accepted=not self._notice_unrecorded)
             self._observed, self._notice_unrecorded = {}, False
         return self._bound(fresh=fresh, more=hook if fresh else self.run.record_replay())
+
+    @property
+    def may_name_task(self) -> bool:
+        """Whether the agent's id can still become the public one, because nobody has been given another."""
+        handoff = self.journal.handoff
+        is_known = handoff.fork or handoff.place or chosen_id(handoff.dispatched)
+        return self.ids.public_task == handoff.task_id and not (self.run.shown.begun or is_known)
+
+    def name_task(self, public: str) -> None:
+        """Makes the agent's id the public one. The next entries say so."""
+        self.ids.public_task, self._is_naming = public, True
+        self.run.set_ids(public, self.ids.public_context)
+        self._keys.append(row_of_name(public, self.journal.task_id, self.viewer.caller, self._clock.wall_ms()))
+
+    def take_context(self, context: str) -> None:
+        """Makes the agent's context the public one, although the client has named another."""
+        self.ids.public_context = self.ids.agent_context = self.viewer.context_id = context
+        self.run.set_ids(self.ids.public_task, context)
+
+    @property
+    def is_verbatim(self) -> bool:
+        """Whether the journal has the agent's events as they came, so that their bytes may stand in for it."""
+        ids = self.ids
+        has_own_ids = ids.agent_task == ids.public_task and ids.agent_context in ("", ids.public_context)
+        is_written = self.journal.handoff.state not in GIVEN_UP and not self.journal.is_lost
+        is_plain = self._outcome is None and self._continuation is None and self._notices.is_empty
+        return is_written and is_plain and (has_own_ids or not ids.agent_task)
+
+    def note_stream(self, member: str) -> None:
+        """Sets a member of the run's ``bound`` entries, which is journalled with its next events."""
+        self._notice_unrecorded |= member not in self._of_stream
+        self._of_stream[member] = True
 
     def set_context(self, name: str, tasks: Mapping[str, str], known: Mapping[str, str]) -> None:
         """Sets the agent's ids for the context that the first message names (see ``lookups.AgentContext``)."""
@@ -281,7 +321,7 @@ class Relay:
             return
         outcomes: list[Outcome] = []
         binding: list[Draft] = []
-        is_terminal = self.is_terminal
+        is_terminal, counts = self.is_terminal, dict[int, int]()
         for event in batch:
             if is_terminal or self._continuation is not None:
                 self._observer.count("events_after_terminal")
@@ -295,8 +335,11 @@ class Relay:
                 self._drop(error)
                 continue
             outcomes.extend(event_outcomes)
+            counts[id(event)] = len(outcomes)
             is_terminal = bool(event_outcomes) and isinstance(event_outcomes[-1], Finish | Reply)
         self._journal(binding, outcomes, (stored or batch[-1].get("task")) if outcomes else None)
+        before = self.journal.handoff.tip.seq - len(outcomes)
+        self.positions = {event: before + count for event, count in counts.items()}
 
     def close_turn(self) -> None:
         """Completes a task whose stream closed after its result, without a terminal status."""
@@ -513,7 +556,7 @@ class Relay:
                 self.note_forgotten(AGENT_RESTARTED, "the agent has continued the task from its own store")
         if (ids, observed) != (self._bound_ids, self._observed):
             self._bound_ids, self._observed = ids, observed
-            self._keys += rows_of_run(ids[0], self.journal.task_id)
+            self._keys += rows_of_run(ids[0], self.ids.public_task, self.journal.task_id)
             binding.append(self._bound(fresh=False))
 
     def _has_moved_without_memory(self, process: AgentProcess) -> bool:
@@ -524,18 +567,26 @@ class Relay:
     def _bound(self, *, fresh: bool, more: Json | None = None) -> Draft:
         task, context = self._bound_ids
         body = {"endpoint": self._endpoint, "task": task, "context": context, "fresh": fresh}
+        if self.ids.public_task != public_id(self.journal.task_id):
+            body["public"] = self.ids.public_task
         if self.run.shown.from_turn:
             body["from_turn"] = True
         if self.journal.handoff.forwards or self.run.shown.stages:
             body["marks"] = True  # without it, release 0.6.0 counts held messages as sent
         if self.splices:
             body["splices"] = self.splices
-        return Draft(Kind.BOUND, write(body | self._observed | (more or {}) | self._notices.of_run))
+        return Draft(
+            Kind.BOUND, write(body | self._observed | self._of_stream | (more or {}) | self._notices.of_run)
+        )
 
     def _journal(
         self, binding: list[Draft], outcomes: list[Outcome], stored: Json | None = None, then: Sequence[Draft] = ()
     ) -> None:
         fold = self.viewer.fold
+        if self._is_naming:
+            self._is_naming, binding = False, binding or [self._bound(fresh=False)]
+            if not self.journal.handoff.has_format:  # release 0.6.0 would go on under the journal's id
+                binding.append(Draft(Kind.CALL, write(FORMAT_ENTRY)))
         if self._notice_unrecorded and (binding or outcomes):
             binding = binding or [self._bound(fresh=False)]
             self._report_notice()
@@ -558,6 +609,9 @@ class Relay:
             ends_turn = ends_turn or isinstance(outcome, _ENDS_TURN)
         if stored is not None and outcomes and isinstance(outcomes[-1], Finish | Suspend):
             self._patch(outcomes, stored)
+        is_canceled = bool(outcomes) and isinstance(last := outcomes[-1], Finish) and last.kind is Kind.CANCELED
+        if is_canceled and self.expected_cancel is not None and self.journal.handoff.cancel is None:
+            binding = [*binding, Draft(Kind.CANCEL, write(self.expected_cancel))]
         written = [*self._with_resume_binding([*binding, *drafts(outcomes)]), *then]
         if written:
             # Mid-stream events may wait to share a disk write. Entries that end a turn may not.

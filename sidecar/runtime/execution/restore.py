@@ -27,7 +27,6 @@ from bridge.a2a.turns.shared_history import Sample, Served
 from bridge.calls.stored.ledger import CallLedger
 from bridge.forks.retries import RETRY
 from bridge.jsontext import write
-from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.states import State
 from bridge.protection import LATE_TASK_KEY
 from bridge.resume import losses
@@ -543,7 +542,8 @@ class ConversationRestorer:
                 return played, f"task {task.task_id}: {failure}"
             process.history.served.add(task.task_id)
             if process.id and not self._journal.handoff.has_own_context:
-                process.rehearsed[task.task_id] = ids.others.get(public_id(task.task_id), ""), ids.agent_context
+                agent_task = self._agent.run_ids[turns.public] = ids.others.get(turns.public, "")
+                process.rehearsed[task.task_id] = process.rehearsed[turns.public] = agent_task, ids.agent_context
             played, previous = played + len(turns.turns), task.task_id
         if self._runs.outputs is not None:
             conversation = conversation_of(self._journal.handoff, ids.public_context)

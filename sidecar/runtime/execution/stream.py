@@ -57,6 +57,8 @@ _READ_ERRORS: dict[type[AgentError], on.ReadError] = {
     AgentLacksOperation: on.ReadError.UNSUPPORTED,
     AgentRejects: on.ReadError.UNSUPPORTED,
 }
+_SPENT = (on.ReadError.REFUSED, on.ReadError.UNSUPPORTED)
+"""How a read fails whose credentials were good for one request only."""
 
 
 def read_error(error: AgentError) -> on.ReadError:
@@ -88,6 +90,7 @@ class TurnStream:
         self._ready: list[Json] = []  # events that can be journalled now
         self.final_event: Json | None = None  # the event that ends the turn, until ``finish`` journals it
         self._has_written = self._close_seen = False
+        self._tap = client.tap if overlap is None else None
 
     @property
     def subscribed(self) -> bool:
@@ -124,12 +127,19 @@ class TurnStream:
                 self._env.observer.count("events_after_terminal", turn.dropped)
             # The clients of a fork or a re-run may have a Task, although the agent has only replied.
             has_task = turn.has_task and bool(relay.ids.agent_task or "message" not in self.final_event)
+            if self._is_first_response and turn.has_result and self._client.has_credentials:
+                has_task = has_task and self._tap is not None and self._tap.has_unparsed  # no read with those
             return on.TurnEnding(turn.has_result, has_task, state_of(self.final_event) == CANCELED)
         if not self._ready:
+            if self._has_written:
+                self._release()
+            if self._tap is not None:
+                self._tap.stop()
             return relay.outcome or on.StreamEnded(self._end())
         self._client.note_output()
         entries_before = relay.entry_count
         await self._append_ready()
+        self._release()
         return self._outcome() or on.Events(relay.entry_count > entries_before)
 
     async def finish(self, *, read_task: bool) -> on.Input:
@@ -149,6 +159,7 @@ class TurnStream:
             await self._output.reserve()
         if read_task:
             await self._append_ready()
+            self._release()
         else:
             async with self._output.loaded(relay.run) if loads else nullcontext():
                 self._ready.append(last)
@@ -156,6 +167,8 @@ class TurnStream:
         if read_task and not isinstance(relay.outcome, on.Misdirected):
             # Parsing the stored Task takes three copies of the output, so ours is loaded only afterwards.
             stored = await self._stored_task(last)
+            if isinstance(stored, on.ResultUnread) and self._is_first_response and stored.error in _SPENT:
+                stored = None  # the client has the result that it would have had without a sidecar
             if isinstance(stored, on.ResultUnread):
                 await self._name_task(last)
                 return stored
@@ -163,11 +176,33 @@ class TurnStream:
                 await self._follow_ups.before_end([last], relay, stored)
                 relay.take([last], stored)
         self.final_event = None
+        self._release(ends_turn=relay.is_terminal or handoff.state is State.SUSPENDED)
         return self._outcome() or on.Events(relay.entry_count > entries_before)
+
+    @property
+    def _is_first_response(self) -> bool:
+        """Whether it is the response to a client's own request, in the task's first run."""
+        return self._tap is not None and self._tap.tries == 1 and self._journal.handoff.attempts == 1
+
+    def _release(self, *, ends_turn: bool = False) -> None:
+        """Lets the client have the frames whose events have been written."""
+        relay, tap = self._relay, self._tap
+        self._client.note_run_id(relay.ids)
+        if tap is not None and tap.is_open and relay.is_verbatim:
+            has_all = not self._turn.holds and self.final_event is None
+            tap.release(relay.positions, self._journal.handoff.tip.seq, has_all=has_all, ends_turn=ends_turn)
+        elif tap is not None and tap.is_open:
+            tap.close()
+        relay.positions = {}
 
     async def _receive(self) -> None:
         reader, turn = self._reader, self._turn
         batch = await reader.read()
+        await self._client.name_task(self._relay, batch or ())
+        if self._tap is not None and self._tap.has_event_ids:
+            self._relay.note_stream("has_event_ids")
+        if self._tap is not None and self._tap.has_unparsed:
+            self._relay.note_stream("unparsed")
         taken = batch if batch is None or self._overlap is None else batch[: self._overlap.safe(batch)]
         self._ready = turn.feed(taken or ())
         if len(taken or ()) < len(batch or ()):
@@ -247,6 +282,7 @@ class TurnStream:
             working = mark_working(deepcopy(last))
             (status_of(working) or {}).pop("message", None)
             await self._output.take(self._relay.run, [working], self._relay.take)
+            self._relay.positions = {}
 
     async def _make_room(self) -> None:
         """Waits until the store and the memory budget can take the next events."""

@@ -211,11 +211,7 @@ class ConversationCheck:
             turns = sorted(turns, key=lambda turn: turn.at)[-1:]
         if any(turn.endpoint != self._agent.endpoint for turn in turns):
             return OTHER_AGENT
-        process = self._agent.process
-        if any(
-            turn.process != process.id if turn.process and process.id else turn.at < process.since
-            for turn in turns
-        ):
+        if not all(map(self._agent.has_had, turns)):
             return AGENT_RESTARTED
         reason = next((turn.forgotten for turn in turns if turn.forgotten), "")
         self.is_inherited = bool(reason)

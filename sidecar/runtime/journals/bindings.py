@@ -29,6 +29,8 @@ class Binding(NamedTuple):
         at: a time at which that agent had the task, in milliseconds since 1970 UTC.
         forgotten: why that agent had not seen the earlier turns of the context; "" if it had.
         process: the launched process that had its last message, or "".
+        named: see ``Handoff``.
+        has_event_ids: see ``BoundBody``; of any run.
         splices: what the conversation's next task must mend; see ``bridge.resume.requests``.
     """
 
@@ -39,6 +41,8 @@ class Binding(NamedTuple):
     forgotten: str = ""
     process: str = ""
     splices: Json = {}  # noqa: RUF012 - never changed
+    named: str = ""
+    has_event_ids: bool = False
 
 
 class BindingCache:
@@ -50,7 +54,7 @@ class BindingCache:
 
     def note(self, handoff: Handoff, at: int = 0) -> None:
         """Caches the binding of a task that ended at time ``at``. The terminal entry must be committed."""
-        self._ended[handoff.task_id] = binding_of(handoff.bound or {}, at)
+        self._ended[handoff.task_id] = binding_of(handoff.bound or {}, at, handoff.named)
 
     async def of(self, task: str, *, ended: bool) -> Binding:
         """Returns the latest binding of a task.
@@ -64,29 +68,20 @@ class BindingCache:
             return cached
         found = Binding()
         async for entries in read_pages(self._store, task):
-            bound = (entry for entry in reversed(entries) if entry.kind is Kind.BOUND and entry.body)
-            if (last := next(bound, None)) is not None:
-                found = binding_of(parse_entry(last, BoundBody), last.at)
+            for entry in entries:
+                if entry.kind is Kind.BOUND and entry.body:
+                    bound = parse_entry(entry, BoundBody)
+                    has_event_ids = found.has_event_ids or "has_event_ids" in bound
+                    found = binding_of(bound, entry.at, found.named)._replace(has_event_ids=has_event_ids)
         if ended:
             self._ended[task] = found
         return found
 
 
-async def was_bound(store: EntryReader, task: str, agent_task: str) -> bool:
-    """Returns whether any run of the task had the agent-side id ``agent_task``.
-
-    Raises:
-        StoreError: its journal cannot be read.
-    """
-    async for entries in read_pages(store, task):
-        bound = (parse_entry(each, BoundBody) for each in entries if each.kind is Kind.BOUND and each.body)
-        if any(Bound.of(each).task == agent_task for each in bound):
-            return True
-    return False
-
-
-def binding_of(bound: BoundBody, at: int = 0) -> Binding:
-    """Returns the binding in the body of a ``bound`` entry."""
+def binding_of(bound: BoundBody, at: int = 0, named: str = "") -> Binding:
+    """Returns the binding in the body of a ``bound`` entry. ``named`` is that of the earlier ones."""
     forgotten = bound.get("forgotten", {}).get("reason", "")
     endpoint, task, context, process = Bound.of(bound)
-    return Binding(endpoint, task, context, at, forgotten, process, bound.get("splices", {}))
+    return Binding(
+        endpoint, task, context, at, forgotten, process, bound.get("splices", {}), bound.get("public", named)
+    )

@@ -12,8 +12,10 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from bridge.a2a.auth.credentials import Credentials, Pairs, declared_names, find
+from bridge.a2a.protocol.routes import ROUTE
 from bridge.lifecycle import answered
-from sidecar.base.errors import SecretUnreadable
+from sidecar.base.errors import ConfigError, SecretUnreadable
+from sidecar.base.exchange import ClientRequest
 from sidecar.base.ports import AgentLink, Sealer
 from sidecar.base.records import Json
 from sidecar.base.responses import CALLER
@@ -22,7 +24,10 @@ from sidecar.runtime.environment import Environment
 HEADERS: Final = "headers"
 DIGESTS: Final = "digests"
 
-_OF_EVERY_CLIENT = frozenset({"user-agent", "a2a-extensions", "x-a2a-extensions", CALLER})
+REQUEST_BYTES_MAX = 256 << 10
+"""The bytes of a larger request are not kept beside its parsed message."""
+
+_OF_EVERY_CLIENT = frozenset({"user-agent", "a2a-extensions", "x-a2a-extensions", CALLER, ROUTE})
 """Headers that carry no credentials. If a request has no others, nothing is stored."""
 
 
@@ -61,6 +66,22 @@ class ClientCredentials:
             "salt": credentials.salt,
         }
         return {**stored, DIGESTS: self.sealer.seal(digests) if self._env.config.shares_key else digests}
+
+    def request_to_store(self, request: ClientRequest | None) -> Json:
+        """Returns the entry field with a client's encrypted request; {} if a re-run will have to write its own."""
+        if request is None or not self.options.keep_credentials or len(request.body) > REQUEST_BYTES_MAX:
+            return {}
+        try:
+            return {"request": {"sealed": self.sealer.seal(request.to_json())}}
+        except ConfigError:  # there is no key, and none can be made
+            return {}
+
+    def stored_request(self, body: Mapping[str, Any]) -> ClientRequest | None:
+        """Returns the client's request in an entry; None if it was not kept or cannot be read."""
+        try:
+            return ClientRequest.from_json(self.sealer.unseal(body["request"]["sealed"]))
+        except (KeyError, ConfigError, SecretUnreadable):
+            return None
 
     def grant_of(self, headers: Mapping[str, str]) -> answered.CredentialsAccepted:
         """Returns the record that the agent accepted a request's credentials."""

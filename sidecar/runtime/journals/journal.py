@@ -110,8 +110,17 @@ class OwnedJournal:
 
     @property
     def task_id(self) -> str:
-        """The public task id."""
+        """The journal's id."""
         return self.handoff.task_id
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether ``lost`` is set."""
+        return self.lost.is_set()
+
+    def wake_followers(self) -> None:
+        """Lets the task's local clients look for frames in their taps."""
+        self._hub.wake_followers(self.task_id)
 
     @property
     def settled(self) -> bool:

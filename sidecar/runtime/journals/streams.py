@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, aclosing, contextmanager
+from contextlib import AbstractContextManager, aclosing, contextmanager, nullcontext
 from functools import partial
 from itertools import takewhile
 from typing import NamedTuple
@@ -21,6 +21,7 @@ from bridge.jsontext import parse, parse_stored, write
 from bridge.lifecycle import answered
 from bridge.run.transitions import TURN_ENDED
 from sidecar.base.errors import RpcError, SidecarError
+from sidecar.base.exchange import ResponseTap
 from sidecar.base.records import Frame, Json
 from sidecar.base.resources import memory
 from sidecar.base.responses import AgentResponse
@@ -152,15 +153,27 @@ class TaskChannel:
         live: this process owns the handoff, so ``head`` is its newest committed position.
         base: everything after this position, up to ``head``, is in memory.
         head: the newest committed position that was published here.
+        paused_at: the position of the newest entry here that has ended a turn or released its clients.
         version: grows with every change; followers wait for it to differ.
     """
 
-    __slots__ = ("_changed", "_size", "base", "failure", "followers", "head", "live", "notes", "version")
+    __slots__ = (
+        "_changed",
+        "_size",
+        "base",
+        "failure",
+        "followers",
+        "head",
+        "live",
+        "notes",
+        "paused_at",
+        "version",
+    )
 
     def __init__(self) -> None:
         self.live = False
         self.base = 0
-        self.head = 0
+        self.head = self.paused_at = 0
         self.version = 0
         self.followers = 0
         self.failure: SidecarError | None = None
@@ -173,6 +186,8 @@ class TaskChannel:
         for note in notes:
             self.notes.append(note)
             self._size += len(note.event or b"") + 64
+            if note.ends or note.pauses:
+                self.paused_at = note.seq
         self.head = head
         while self._size > MEMORY_BYTES_MAX:
             dropped = self.notes.popleft()
@@ -265,6 +280,11 @@ class StreamHub:
             if channel is not None and not channel.live:
                 channel.wake()
 
+    def wake_followers(self, task_id: str) -> None:
+        """Wakes the followers of one task."""
+        if (channel := self._channels.get(task_id)) is not None:
+            channel.wake()
+
     def fail(self, task_id: str, error: SidecarError) -> None:
         """Ends the task's open tails with an error. Tails opened later are not affected."""
         channel = self._channels.get(task_id)
@@ -299,8 +319,9 @@ class StreamHub:
         return stream_items(entries), entries[-1].seq if entries else after
 
     async def tail(
-        self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
-    ) -> AsyncGenerator[list[Frame], None]:
+        self, task_id: str, after: int, *, since: str = "", past_questions: bool = False,
+        tap: ResponseTap | None = None,
+    ) -> AsyncGenerator[list[Frame], None]:  # fmt: skip
         """Yields committed events after a position; see ``ports.TaskService.tail``."""
         elsewhere: Json | None = None
         reservation = memory.current()
@@ -309,12 +330,23 @@ class StreamHub:
             cursor = after
             failures_before = channel.failure
             while True:
+                if tap is not None:
+                    await _relay(tap, channel, after, failures_before)
+                    if tap.is_delivered:
+                        return
+                    cursor = max(cursor, tap.position)
                 seen = channel.version
                 notes, head = await reservation.load(partial(self._notes, task_id, cursor), _cost)
+                if tap is not None and tap.is_busy:
+                    continue
                 if since:
                     notes, input_seq = items_after(notes, since)
                     since, after = ("", input_seq) if input_seq else (since, after)
                 frames, ended, error = _frames(notes, after, past_questions=past_questions)
+                if tap is not None and (frames or ended):
+                    if (error is not None or (ended and tap.ends_in_error)) and await tap.deliver_rest():
+                        frames = []
+                    tap.close()
                 if not past_questions and (response := self._response(notes, after)):  # not to subscribers
                     yield response
                 if frames:
@@ -331,16 +363,13 @@ class StreamHub:
                     continue
                 if channel.failure is not failures_before and channel.failure is not None:
                     raise channel.failure
-                if channel.live:
+                with nullcontext() if channel.live else self._watch(task_id, cursor):
                     await channel.changed(seen)
-                else:
-                    with self._watch(task_id, cursor):
-                        await channel.changed(seen)
         if elsewhere is not None:
             redirected = self.tail(elsewhere["task"], elsewhere["after"], past_questions=past_questions)
             async with aclosing(redirected) as batches:
                 async for frames in batches:
-                    yield frames
+                    yield [each._replace(journal=each.journal or elsewhere["task"]) for each in frames]
 
     def _response(self, notes: Sequence[StreamItem], position: int) -> list[Frame]:
         """Returns a frame with the headers of the agent's newest response to the message at a position, if any."""
@@ -351,6 +380,26 @@ class StreamHub:
 
     def _error(self, error: Json) -> RpcError:
         return RpcError.of(error).with_response(self._unseal(error["http"]) if "http" in error else None)
+
+
+async def _relay(tap: ResponseTap, channel: TaskChannel, after: int, failure: SidecarError | None) -> None:
+    """Writes the agent's own response for as long as it stands in for the journal's events.
+
+    Args:
+        tap: has the response.
+        channel: of its task.
+        after: the position of the client's message.
+        failure: the channel's failure from before the client came.
+    """
+    while tap.is_busy:
+        seen = channel.version
+        if channel.paused_at > after and not tap.is_complete:  # the sidecar has ended the turn itself
+            tap.stop()
+        await tap.flush()
+        if channel.failure is not failure and channel.failure is not None:
+            raise channel.failure
+        if tap.is_busy:
+            await channel.changed(seen)
 
 
 def _cost(read: tuple[Sequence[StreamItem], int]) -> int:

@@ -15,7 +15,7 @@ from bridge.consensus.tombstone import Tombstone
 from bridge.errors import Unsettled
 from bridge.forks.copies import FORK
 from bridge.journal import TERMINAL, Entry, Kind, tip_of
-from bridge.lifecycle.chosen_ids import chosen_id, public_id
+from bridge.lifecycle.chosen_ids import chosen_id
 from bridge.lifecycle.deadletter import settled_by
 from bridge.lifecycle.erasure import erasure_body
 from bridge.lifecycle.handoff import Handoff
@@ -182,7 +182,7 @@ class OrderExecutor:
         message = params.get("message")
         if not message:
             raise OrderRefused("no_message", f"the message that began task {handoff.task_id} is not known")
-        references = [*(message.get("referenceTaskIds") or ()), public_id(handoff.task_id)]
+        references = [*(message.get("referenceTaskIds") or ()), handoff.public]
         retry = {**message, "messageId": str(uuid4()), "referenceTaskIds": references}
         if retry.pop("taskId", None) and chosen_id(dispatched):
             retry["taskId"] = str(uuid4())

@@ -24,7 +24,6 @@ from bridge.forks.retries import RETRY, RetryCopy, effects_unknown_to
 from bridge.journal import Draft, Entry, Kind
 from bridge.jsontext import write
 from bridge.lifecycle import answered
-from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.envelope import Intent, beginning_known, handoff_id, task_id
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.groups import agent_name
@@ -45,7 +44,7 @@ from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 
 BEGIN_TRIES = 20
-_FROM_ORIGINAL = ("protocol", "extensions", "unary", DIGESTS)
+_FROM_ORIGINAL = ("protocol", "extensions", "unary", "route", DIGESTS)
 
 
 class _Task(NamedTuple):
@@ -213,7 +212,7 @@ class Forks:
         start = max(await self._generations(old), default=-1) + 1
         intent, intent_id = old["intent"], old["handoff"]
         if RETRY in link:
-            intent = _with_reference(intent, public_id(handoff.task_id))
+            intent = _with_reference(intent, handoff.public)
             intent_id = await asyncio.to_thread(handoff_id, intent)
         for generation in generations or range(start, start + BEGIN_TRIES):
             task = task_id(key, generation)

@@ -69,7 +69,7 @@ class Claimer:
         self._env, self._lease, self._agent, self._store = env, lease, agent, store
 
     def dispatched_body(self, task: str, intent: Intent, handoff: str, key: Json) -> Json:
-        """Returns the body of a ``dispatched`` entry, for a new message or an adopted task.
+        """Returns the body of a ``dispatched`` entry.
 
         ``handoff`` is the hash of the intent, and ``key`` is the message key with its generation.
         """

@@ -15,6 +15,7 @@ from sidecar.base.ports import EntryReader, Inbox, JournalStore, KeyValue, Repli
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup, redirect_first_message
 from sidecar.runtime.agent_state.runs import Runs
+from sidecar.runtime.agent_state.task_ids import TaskNames
 from sidecar.runtime.agent_state.traces import TraceReservations
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
@@ -56,6 +57,7 @@ class OwnerFactory:
     _lookup: ContextLookup
     _runs: Runs
     _traces: TraceReservations
+    _names: TaskNames
     _sweep_requested: asyncio.Event
     backlog: Backlog
 
@@ -72,7 +74,9 @@ class OwnerFactory:
         credentials, lookup, background = self._credentials, self._lookup, BackgroundTasks()
         journal = OwnedJournal(env, lease, store, self._hub, handoff, handoff.fence)
         tenant = viewer.caller.tenant
-        client = TaskAgentClient(env, agent, credentials, self._runs, self._traces, journal, tenant, background)
+        client = TaskAgentClient(
+            env, agent, credentials, self._runs, self._traces, self._names, journal, tenant, background
+        )
         if env.tracing is not None:
             parent = client.traceparent()
             journal.spans = env.tracing.task(handoff, parent, lambda: (viewer.context_id, viewer.fold.state))

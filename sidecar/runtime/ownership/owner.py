@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 
@@ -130,7 +130,7 @@ class Owner:
 
     @property
     def task_id(self) -> str:
-        """The public task id."""
+        """The journal's id."""
         return self.journal.task_id
 
     @property
@@ -196,7 +196,7 @@ class Owner:
         return self._env.clock.monotonic() - self._driver.agent.progress_at if waits else 0
 
     def start(self, request: Request) -> None:
-        """Starts the first request for a new or adopted task."""
+        """Starts the first request for a new task."""
         self._driver.feed(on.Start(request))
 
     def recover(self, decision: Decision, since: float) -> None:
@@ -305,6 +305,16 @@ class Owner:
         await self._driver.leaves(CONCLUDING)
         await self.journal.written()
         return self.journal.committed >= position
+
+    @contextmanager
+    def expecting_cancel(self, body: Json) -> Iterator[None]:
+        """Journals a cancel with the agent's status ``canceled``, if that comes before its answer to the client."""
+        relay = self._driver.agent.relay
+        relay.expected_cancel = body
+        try:
+            yield
+        finally:
+            relay.expected_cancel = None
 
     async def abort(self, state: str, text: str) -> None:
         """Ends the task with a status written by the sidecar, and then cancels the agent's run."""

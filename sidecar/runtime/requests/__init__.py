@@ -1,4 +1,4 @@
 """Clients' requests: sending messages, reading tasks and configuring push notifications.
 
-It also adopts tasks that only the agent knows, and bypasses the journal during a store outage.
+It also forwards the requests that the agent answers itself, and bypasses the journal during a store outage.
 """

@@ -287,8 +287,11 @@ class AccessControl:
             await asyncio.sleep(NEXT_RUN_POLL_S)
         return await self.owners.creator(task, exists=True)
 
-    async def related(self, views: Sequence[TaskView], handoff: Handoff) -> list[TaskView]:
-        """Returns the tasks, all in the scope of a handoff's caller, that this caller may see."""
+    async def related(self, views: Sequence[TaskView], handoff: Handoff, asks_agent: bool) -> list[TaskView]:
+        """Returns the tasks, all in the scope of a handoff's caller, that this caller may see.
+
+        Without ``asks_agent``, these are the tasks for which the journal knows the caller's credentials.
+        """
         if not self.agent_decides:
             return [*views]
         credentials = self._credentials.stored_credentials(handoff.dispatched) or Credentials()
@@ -299,7 +302,7 @@ class AccessControl:
             if creator is None or caller_relation(creator, credentials).is_recognised:
                 return creator is not None
             # Without stored headers the agent would be asked with the sidecar's own credentials.
-            if self._env.config.agent.keep_credentials:
+            if asks_agent and self._env.config.agent.keep_credentials:
                 return await self.admits(task, creator, headers)
             return caller_relation(await self.owners.current(task, creator), credentials).is_recognised
 
@@ -379,12 +382,18 @@ class AccessControl:
             access = await self.owners.current(task, creator)
         if waits:
             decision = await self._decide(task, access, credentials, headers)
-        is_new = decision.verdict is Verdict.ALLOW and not decision.relation.is_recognised
-        if grant and is_new and access.takes_grant(self._env.clock.wall_ms()):
+        if grant and decision.verdict is Verdict.ALLOW:
+            await self.note_accepted(task, access, headers)
+        return decision
+
+    async def note_accepted(self, task: str, access: TaskAccess, headers: Mapping[str, str]) -> None:
+        """Journals that the agent has shown a task to a caller, who is then known for when it cannot."""
+        credentials = self._credentials.credentials_of(headers)
+        is_new = self.agent_decides and not caller_relation(access, credentials).is_recognised
+        if is_new and access.takes_grant(self._env.clock.wall_ms()):
             await self._journal(
                 task, self._credentials.grant_of(headers) if credentials.exact else answered.OpenToAll()
             )
-        return decision
 
     async def _decide(
         self, task: str, access: TaskAccess, credentials: Credentials, headers: Mapping[str, str]

@@ -23,6 +23,7 @@ from bridge.a2a.task.fold import with_history
 from bridge.jsontext import write
 from bridge.principals import is_authenticated
 from sidecar.base.errors import AgentError, AgentUnavailable, RpcError, StoreError
+from sidecar.base.exchange import ResponseTap
 from sidecar.base.ports import AgentLink, AgentRun, EndKind, PushConfigs, RunEnd, TaskCatalog
 from sidecar.base.records import (
     NOT_JOURNALLED,
@@ -38,6 +39,7 @@ from sidecar.base.records import (
 )
 from sidecar.base.util.caches import ExpiringCache
 from sidecar.runtime.agent_state.contexts import is_foreign
+from sidecar.runtime.agent_state.task_ids import was_named_for
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.responses import error_of, unusable_response
 from sidecar.runtime.journals.notices import not_found, task_ended_error
@@ -91,8 +93,8 @@ class StoreHealthCheck:
 # The switch that lets requests bypass the journal while it cannot be written.
 #
 # It applies with ``store.on_failure = bypass`` and in observe mode. New messages, and requests about tasks without
-# a journal, then go straight to the agent and do not survive its crash. Once the store recovers, such a task is
-# adopted like any other that only the agent knows (``adoption``).
+# a journal, then go straight to the agent and do not survive its crash. The agent goes on answering for such a
+# task, as for any other that only it knows.
 
 
 CREATORS_MAX, CREATORS_TTL_S = 100_000, 7 * 86_400.0
@@ -138,17 +140,6 @@ class Bypass:
                 log.warning("messages are journalled again: the store accepts writes")
         return self._logged
 
-    async def passes(self, task_id: str | None) -> bool:
-        """Returns whether a request bypasses the journal: it starts a task, or names one that has no journal.
-
-        Raises:
-            StoreError: the journals cannot be read either.
-        """
-        passes = task_id is None or await self._store.handoff_row(task_id) is None
-        if passes:
-            self._env.observer.count("bypassed")
-        return passes
-
     def service(
         self, receivers: PushConfigs, caller: Caller, headers: Mapping[str, str]
     ) -> UnjournalledTaskService:
@@ -168,7 +159,7 @@ class Bypass:
 # -----------------------------------------------------------------------------------------------------------------
 # Task operations that bypass the journal and go straight to the agent, with the agent's own ids.
 #
-# This is a second implementation of ``ports.TaskService``, so bypass works for every client binding and version,
+# This is a second implementation of ``ports.TaskOperations``, so bypass works for every client binding and version,
 # whichever the agent speaks. Nothing is stored: such a task lasts only as long as its agent and its client's
 # connection.
 
@@ -177,7 +168,7 @@ _NO_KEY = KeyRow("", 0, "", "", False)
 
 
 class UnjournalledTaskService:
-    """Implements ``ports.TaskService`` without a journal, for one request.
+    """Implements ``ports.TaskOperations`` without a journal, for one request.
 
     The agent gets the request's headers and decides. It cannot tell authenticated callers apart, so these reach
     only the tasks that they started through this process, and no context of another caller.
@@ -187,9 +178,6 @@ class UnjournalledTaskService:
         receivers: the webhooks of journalled tasks; unjournalled tasks have none here.
     """
 
-    stale = False
-    may_bypass = False
-
     def __init__(
         self, link: AgentLink, store: TaskCatalog, bypass: Bypass, receivers: PushConfigs, caller: Caller,
         headers: Mapping[str, str],
@@ -198,25 +186,20 @@ class UnjournalledTaskService:
         self._caller, self._headers = caller, headers
         self._start: Callable[[], Awaitable[AgentRun]] | None = None
 
-    def bypassing(self, caller: Caller, headers: Mapping[str, str]) -> UnjournalledTaskService:  # noqa: ARG002
-        """Returns ``self``, since this service already bypasses the journal."""
-        return self
-
     async def authorize(self, task_id: str, caller: Caller, headers: Mapping[str, str], use: Use) -> Caller:  # noqa: ARG002
         """Returns the caller.
 
         Raises:
-            A2AFault: the caller is authenticated, and did not start the task here.
+            A2AFault: the caller is authenticated, and the task is not known to be its own.
         """
-        if is_authenticated(caller.principal) and self._bypass.creator(caller, task_id) != caller.principal:
+        is_own = (
+            not is_authenticated(caller.principal) or self._bypass.creator(caller, task_id) == caller.principal
+        )
+        if not (is_own or await was_named_for(self._store, task_id, caller)):
             raise not_found(task_id)
         return caller
 
-    async def passes(self, task_id: str | None) -> bool:  # noqa: ARG002 - part of the interface
-        """Returns False: the request has already bypassed the journal."""
-        return False
-
-    async def send(self, call: SendCall) -> AcceptedMessage:
+    async def send(self, call: SendCall, tap: ResponseTap | None = None) -> AcceptedMessage:  # noqa: ARG002
         """Accepts a message. ``tail`` sends it, so that no run stays open if the client leaves before that."""
         params = {**call.params, "tenant": call.caller.tenant} if call.caller.tenant else call.params
         if is_authenticated(call.caller.principal):
@@ -241,10 +224,11 @@ class UnjournalledTaskService:
         return {**message, "referenceTaskIds": [each for each in named if maker(caller, each) == caller.principal]}
 
     async def tail(
-        self, task_id: str, after: int, *, since: str = "", past_questions: bool = False
-    ) -> AsyncGenerator[list[Frame], None]:
+        self, task_id: str, after: int, *, since: str = "", past_questions: bool = False,
+        tap: ResponseTap | None = None,
+    ) -> AsyncGenerator[list[Frame], None]:  # fmt: skip
         """Yields the agent's events as they arrive."""
-        del after, since, past_questions  # there is only one stream, and it is passed on whole
+        del after, since, past_questions, tap  # there is only one stream, and it is passed on whole
         start, self._start = self._start, None
         subscribed = start is None
         agent_run = await (
@@ -306,16 +290,16 @@ class UnjournalledTaskService:
             raise A2AFault("TaskNotCancelable", f"Task {task_id} cannot be canceled", {"taskId": task_id})
         return write(normalise_task(task))
 
-    async def resolve(self, task_id: str, caller: Caller) -> str:  # noqa: ARG002
-        """Returns the id as it is: only a journal knows a child's alias."""
+    async def locate(self, task_id: str, caller: Caller) -> str:  # noqa: ARG002
+        """Returns the id as it is, which is the agent's."""
         return task_id
 
     async def moved_to(self, task_id: str) -> str:  # noqa: ARG002
         """Returns "": only a journal knows that."""
         return ""
 
-    async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:  # noqa: ARG002
-        """Returns False: no journal can be created now."""
+    async def takes_cursor(self, task_id: str) -> bool:  # noqa: ARG002
+        """Returns False: the events have no positions."""
         return False
 
 

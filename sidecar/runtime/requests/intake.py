@@ -1,8 +1,8 @@
 """Message intake: journals each message once, however often it is sent, before the agent sees it.
 
 A repeat of an unanswered message attaches to the existing run. After the answer, or with different content, the
-same messageId counts as a new message, unless the client activated the extension (``access.may_repeat``). The task
-id is derived from the message key and generation, so concurrent dispatches on several sidecars race for one
+same messageId counts as a new message, unless the client activated the extension (``access.may_repeat``). The
+journal's id is derived from the message key and generation, so concurrent dispatches on several sidecars race for one
 journal and only one wins. A retry with a new messageId may get an orphan's task (``ownership.retries``).
 """
 
@@ -16,11 +16,12 @@ from typing import Any, TypeVar
 from bridge.a2a.auth.access import may_repeat
 from bridge.a2a.protocol import extension
 from bridge.a2a.protocol.dialect import TERMINAL_STATES
-from bridge.a2a.protocol.faults import A2AFault
-from bridge.a2a.turns.resume import PROBED
+from bridge.a2a.protocol.faults import A2AFault, MayContinue
+from bridge.a2a.protocol.routes import ROUTE
 from bridge.calls.services.children import CHILD_HIDDEN, Parent, parse_child_alias
 from bridge.entries import InputBody, parse_entry
 from bridge.journal import Kind
+from bridge.jsontext import parse
 from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.envelope import (
     MessageKey,
@@ -33,10 +34,12 @@ from bridge.lifecycle.envelope import (
 )
 from bridge.lifecycle.push import with_default_id
 from bridge.lifecycle.states import State
-from sidecar.base.ports import AgentLink, TaskCatalog
+from sidecar.base.exchange import ResponseTap
+from sidecar.base.ports import TaskCatalog
 from sidecar.base.records import AcceptedMessage, Caller, HandoffRow, Json, KeyRow, SendCall
 from sidecar.base.telemetry.requests import request_notes
-from sidecar.runtime.agent_state.task_ids import free_journal, id_key
+from sidecar.runtime.agent_state.local_agent import LocalAgent
+from sidecar.runtime.agent_state.task_ids import free_journal, id_key, was_named_for
 from sidecar.runtime.concurrency import KeyedLock
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.credentials import ClientCredentials
@@ -75,18 +78,18 @@ class Intake:
     """
 
     def __init__(  # noqa: PLR0913, PLR0917
-        self, env: Environment, lease: OwnLease, link: AgentLink, store: TaskCatalog,
+        self, env: Environment, lease: OwnLease, agent: LocalAgent, store: TaskCatalog,
         credentials: ClientCredentials, claimer: Claimer, ownership: OwnerRegistry, reading: TaskQueries,
         receivers: TaskPushConfigs, access: AccessControl, retries: Retries,
     ) -> None:  # fmt: skip
         self._access, self.retries = access, retries
-        self._env, self._lease, self._link = env, lease, link
+        self._env, self._lease, self._link, self._taps = env, lease, agent.link, agent.taps
         self._store, self._credentials, self._claimer = store, credentials, claimer
         self._ownership, self._queries, self._receivers = ownership, reading, receivers
         self._one_at_a_time = KeyedLock()
         self.recently_answered: set[KeyRow] = set()
 
-    async def send(self, call: SendCall) -> AcceptedMessage:
+    async def send(self, call: SendCall, tap: ResponseTap | None = None) -> AcceptedMessage:
         """Journals a message; see ``ports.TaskService.send``.
 
         Raises:
@@ -100,18 +103,22 @@ class Intake:
         async with self._one_at_a_time(digest):
             if public is None and message.get("taskId"):
                 async with self._one_at_a_time(id_key(message["taskId"])):
-                    return await self._new(call, key, digest, message["taskId"])
+                    return await self._new(call, key, digest, tap, message["taskId"])
             if public is None:
-                return await self._new(call, key, digest)
-            return await self._follow_up(call, key, digest, public)
+                return await self._new(call, key, digest, tap)
+            return await self._follow_up(call, key, digest, public, tap)
 
-    async def _new(self, call: SendCall, key: MessageKey, digest: str, chosen: str = "") -> AcceptedMessage:
+    async def _new(
+        self, call: SendCall, key: MessageKey, digest: str, tap: ResponseTap | None, chosen: str = ""
+    ) -> AcceptedMessage:
         if self._lease.superseded:
             text = f"Another sidecar named {self._lease.name} has replaced this one"
             raise A2AFault("Internal", f"{text}: send the message again to that sidecar.", retryable("superseded"))
         intent = intent_of_message(call.params)
         wanted = await _hash_off_loop(handoff_id, intent, call.size)
-        first = task_id(key, 0)
+        first, follows = task_id(key, 0), bool(call.follows)
+        if chosen and not follows and not await self._queries.locate(chosen, call.caller):
+            follows = await was_named_for(self._store, chosen, call.caller)  # its journal has been purged
         sender = await _hash_off_loop(self.retries.sender_of, call, call.size)
         orphans = await self.retries.orphans(sender)
         # Most messages are new, so skip the key lookup on the first try: for a repeat, the dispatch fails and the
@@ -131,26 +138,41 @@ class Intake:
                 row = KeyRow(digest, generation, absorbed, wanted, False)
                 return AcceptedMessage(absorbed, 0, True, key.message_id, row)
             task = task_id(key, generation) if generation else first
-            if chosen and not (task := await free_journal(self._store, chosen)):
+            if chosen and not (task := await free_journal(self._store, chosen, follows=follows)):
                 raise not_found(chosen)
             row = KeyRow(digest, generation, task, wanted, False)
             named = {"tenant": key.tenant, "principal": key.principal, "task": None, "messageId": key.message_id}
             body = self._claimer.dispatched_body(task, intent, wanted, {**named, "generation": generation})
-            body["protocol"] = call.protocol
-            body["context"] = call.params["message"].get("contextId") or None
-            body["extensions"] = list(call.extensions)
-            body |= self._credentials.credentials_to_store(call.headers) | (
-                {"unary": PROBED} if call.unary else {}
-            )
-            body |= request_notes().new_task() | ({"sender": sender} if sender else {})
-            if parent := Parent.of(call.headers):
-                body["parent"] = parent.stored()
+            body |= self._client_fields(call, tap) | ({"sender": sender} if sender else {})
+            body |= {"follows": call.follows} if follows else {}
+            if tap is not None:
+                self._taps.setdefault((task, ""), tap)
             if await self._ownership.dispatch(task, body, row, call):
                 return AcceptedMessage(task, 0, False, key.message_id, row)
+            if tap is not None and self._taps.get((task, "")) is tap:
+                del self._taps[task, ""]
         raise A2AFault(
             "Internal",
             f"message {key.message_id} could not be dispatched: concurrent requests use the same messageId",
         )
+
+    def _client_fields(self, call: SendCall, tap: ResponseTap | None) -> Json:
+        """Returns the members of a ``dispatched`` entry that describe the client's request."""
+        fields: Json = {
+            "protocol": call.protocol,
+            "context": call.params["message"].get("contextId") or None,
+            "extensions": list(call.extensions),
+            **self._credentials.credentials_to_store(call.headers),
+            **self._credentials.request_to_store(tap.request if tap else None),
+            **request_notes().new_task(),
+        }
+        if call.unary:
+            fields["unary"] = True
+        if route := call.headers.get(ROUTE):
+            fields["route"] = route
+        if parent := Parent.of(call.headers):
+            fields["parent"] = parent.stored()
+        return fields
 
     async def _settle_orphans(self, orphans: list[Orphan], call: SendCall, sender: Json) -> str:
         """Returns the orphan that has absorbed a message, or "". Then ``sender`` says if it may repeat one."""
@@ -272,7 +294,9 @@ class Intake:
         wanted = await _hash_off_loop(handoff_id, intent_of_message(call.params), call.size)
         return await self._repeated_key([row for row in rows if row.intent == wanted], wanted, call)
 
-    async def _follow_up(self, call: SendCall, key: MessageKey, digest: str, public: str) -> AcceptedMessage:
+    async def _follow_up(
+        self, call: SendCall, key: MessageKey, digest: str, public: str, tap: ResponseTap | None
+    ) -> AcceptedMessage:
         view = await self._queries.visible(public, call.caller)
         context = call.params["message"].get("contextId")
         if context and context != view.context_id:
@@ -295,23 +319,36 @@ class Intake:
             # committed yet.
             _, _, state = await self._queries.snapshot(public, call.caller)
         if state in TERMINAL_STATES:
-            raise task_ended_error(public, state)
+            error = task_ended_error(public, state)
+            if (self._link.ready or self._env.config.gateway) and await self._was_ended_by_agent(
+                public, call.caller
+            ):
+                raise MayContinue(error.name, error.message, error.metadata)
+            raise error
         generation = rows[-1].generation + 1 if rows else 0
         row = KeyRow(digest, generation, public, wanted, False)
         undo = None
         if call.receiver is not None:
-            undo = await self._receivers.set_with_message(public, with_default_id(call.receiver, public), call)
+            undo = await self._receivers.set_with_message(public, with_default_id(call.receiver, public))
         body: Json = {
             **call.params,
             "id": key.message_id,
             "digest": wanted,
+            "unary": call.unary,
             **self._credentials.headers_to_store(call.headers),
         }
+        if tap is not None:
+            self._taps.setdefault((public, input_label(key.message_id, wanted)), tap)
         after = await self._ownership.deliver_input(before, body, row, call.headers)
         sent = _sent(public, after, before, key, row, attached=False)
         if undo is not None:
             self._receivers.undo_if_refused(sent, undo)
         return sent
+
+    async def _was_ended_by_agent(self, task: str, caller: Caller) -> bool:
+        """Returns whether a task's last status is its agent's. Otherwise the agent may take the task for open."""
+        _, text, _ = await self._queries.snapshot(task, caller, history_length=0)
+        return not str(parse(text)["status"].get("message", {}).get("messageId")).startswith(task)
 
 
 def _sent(

@@ -10,23 +10,20 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import replace
 from urllib.parse import urlsplit
 
 from bridge.a2a.protocol import push_config as config
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.a2a.protocol.params import PAGE_SIZE_MAX, integer, invalid, optional, required
-from bridge.a2a.reconciliation.adoption import adopted_from
 from bridge.entries import PushBody
 from bridge.lifecycle import push
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import Outbox, Receiver
-from sidecar.base.errors import AgentError, RpcError, StoreUnavailable
-from sidecar.base.ports import EntryReader, PushSender
+from sidecar.base.errors import RpcError, StoreUnavailable
+from sidecar.base.ports import AgentLink, EntryReader, PushSender
 from sidecar.base.records import AcceptedMessage, Caller, Json, SendCall
 from sidecar.base.resources import memory
-from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.streams import StreamHub
@@ -43,38 +40,38 @@ class TaskPushConfigs:
     """Manages the webhook receivers of all tasks."""
 
     def __init__(  # noqa: PLR0913, PLR0917
-        self, env: Environment, agent: LocalAgent, store: EntryReader, hub: StreamHub, push_sender: PushSender,
+        self, env: Environment, link: AgentLink, store: EntryReader, hub: StreamHub, push_sender: PushSender,
         ownership: OwnerRegistry, reading: TaskQueries,
     ) -> None:  # fmt: skip
-        self._env, self._agent, self._store = env, agent, store
+        self._env, self._link, self._store = env, link, store
         self._hub, self._push_sender = hub, push_sender
         self._ownership, self._queries = ownership, reading
         self._background = BackgroundTasks()
 
-    async def put(self, params: Json, caller: Caller, headers: Mapping[str, str], protocol: str) -> Json:
+    async def put(self, params: Json, caller: Caller, protocol: str) -> Json:
         """Creates or replaces a task's push notification configuration, and returns it."""
         task = required(params, "taskId")
         required(params, "url")
         await self._visible(task, caller)
         id_, validated = config.validated_config(params, task, protocol)
-        await self.set(task, push.setting(id_, *await self._seal(validated)), caller, headers)
+        await self._commit_change(task, push.setting(id_, *await self._seal(validated)))
         return config.answer(validated, id_, task)
 
-    async def get(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
+    async def get(self, params: Json, caller: Caller) -> Json:
         """Returns one of a task's push notification configurations."""
         task, id_ = required(params, "taskId"), required(params, "id")
         await self._visible(task, caller)
-        found = (await self._receivers_of(task, caller, headers)).get(id_)
+        found = (await self._receivers_of(task)).get(id_)
         if found is None:
             raise A2AFault("TaskNotFound")  # the same error as the SDK's server
         return self._to_response(found, id_, task)
 
-    async def page(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
+    async def page(self, params: Json, caller: Caller) -> Json:
         """Lists a task's push notification configurations."""
         task = required(params, "taskId")
         size, token = integer(params, "pageSize", 0, PAGE_SIZE_MAX), optional(params, "pageToken")
         await self._visible(task, caller)
-        known = await self._receivers_of(task, caller, headers)
+        known = await self._receivers_of(task)
         ids, after = config.page(list(known), size or None, token)
         found: Json = {
             "configs": [self._to_response(known[each], each, task) for each in ids],
@@ -82,19 +79,12 @@ class TaskPushConfigs:
         }
         return {name: value for name, value in found.items() if value}
 
-    async def delete(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> None:
+    async def delete(self, params: Json, caller: Caller) -> None:
         """Deletes one of a task's push notification configurations."""
         task, id_ = required(params, "taskId"), required(params, "id")
         await self._visible(task, caller)
-        handoff = await self._handoff(task)
-        journalled = id_ in (handoff.push or Outbox()).receivers
-        if journalled:
+        if id_ in await self._receivers_of(task):
             await self._commit_change(task, push.deletion(id_))
-        try:
-            await self._delete_at_agent(handoff, id_, caller, headers)
-        except (AgentError, A2AFault):
-            if not journalled and handoff.terminal is None:
-                raise  # the agent may go on posting to it
 
     async def extract_config(self, call: SendCall) -> SendCall:
         """Moves the webhook from a message's configuration to ``call.receiver``, encrypted.
@@ -115,22 +105,11 @@ class TaskPushConfigs:
         change = push.setting(raw_config.get("id") or "", *await self._seal(validated))
         return replace(call, receiver=change)
 
-    async def set(self, task: str, change: PushBody, caller: Caller, headers: Mapping[str, str]) -> None:
-        """Journals a ``push.setting`` and deletes the agent's own receiver with the same id.
-
-        Raises:
-            A2AFault: the task already has the maximum number of receivers.
-            StoreUnavailable: the owner has not journalled the change yet.
-        """
-        handoff = await self._commit_change(task, change)
-        with suppress(AgentError, A2AFault):  # on failure both post: duplicates are allowed, gaps are not
-            await self._delete_at_agent(handoff, change["set"]["id"], caller, headers)
-
-    async def set_with_message(self, task: str, change: PushBody, call: SendCall) -> PushBody:
-        """Journals the webhook of a later message, like ``set``. Returns the change that takes it back."""
+    async def set_with_message(self, task: str, change: PushBody) -> PushBody:
+        """Journals the webhook of a later message. Returns the change that takes it back."""
         id_ = change["set"]["id"]
-        before = ((await self._handoff(task)).push or Outbox()).receivers.get(id_)
-        await self.set(task, change, call.caller, call.headers)
+        before = (await self._receivers_of(task)).get(id_)
+        await self._commit_change(task, change)
         return push.deletion(id_) if before is None else push.setting(id_, before.host, before.sealed)
 
     def undo_if_refused(self, sent: AcceptedMessage, undo: PushBody) -> None:
@@ -150,26 +129,19 @@ class TaskPushConfigs:
         """Stops the background tasks."""
         await self._background.cancel()
 
-    async def _delete_at_agent(
-        self, handoff: Handoff, id_: str, caller: Caller, headers: Mapping[str, str]
-    ) -> None:
-        link, task, endpoint = self._agent.link, handoff.task_id, adopted_from(handoff)
-        if not endpoint:
-            return
-        if endpoint != self._agent.endpoint:
-            text = f"Task {task} began without a sidecar, and its agent may have this configuration"
-            raise A2AFault("UnsupportedOperation", f"{text}: delete it at the sidecar beside that agent.")
-        if id_ in await link.receivers(task, headers, tenant=caller.tenant):
-            await link.delete_receiver(task, id_, headers, tenant=caller.tenant)
+    async def _commit_change(self, task: str, change: PushBody) -> None:
+        """Gives a change to the task's owner, local or remote, and waits until it is committed.
 
-    async def _commit_change(self, task: str, change: PushBody) -> Handoff:
-        """Gives a change to the task's owner, local or remote, and waits until it is committed."""
+        Raises:
+            A2AFault: the task already has the maximum number of receivers.
+            StoreUnavailable: the owner has not journalled the change yet.
+        """
         owner = await self._ownership.own(task)
         if owner is not None:
             self._check(owner.journal.handoff.push, change)
             position = self._ownership.outboxes.change(owner.journal, change)
             if await owner.journal.in_time.run(f"push {change}", owner.journal.written(position)):
-                return owner.journal.handoff
+                return
         handoff = Handoff.fold(task, await self._ownership.journal(task))
         self._check(handoff.push, change)
         await self._ownership.put_in_inbox(task, "push", change)
@@ -183,7 +155,6 @@ class TaskPushConfigs:
         except TimeoutError:
             text = f"task {task}: its owner has not yet applied the push notification configuration change"
             raise StoreUnavailable(text, "repeat the same request") from None
-        return handoff
 
     def _check(self, outbox: Outbox | None, change: PushBody) -> None:
         limit = self._env.config.push.receivers_max
@@ -193,7 +164,7 @@ class TaskPushConfigs:
             )
 
     def _require_push_support(self) -> None:
-        if not config.supports_push(self._agent.link.card):
+        if not config.supports_push(self._link.card):
             raise config.not_offered()
 
     async def _visible(self, task: str, caller: Caller) -> None:
@@ -208,14 +179,8 @@ class TaskPushConfigs:
             return owner.journal.handoff
         return Handoff.fold(task, await self._ownership.journal(task))
 
-    async def _receivers_of(
-        self, task: str, caller: Caller, headers: Mapping[str, str]
-    ) -> Mapping[str, Receiver | Json]:
-        handoff, agents = await self._handoff(task), dict[str, Json]()
-        if (endpoint := adopted_from(handoff)) and endpoint == self._agent.endpoint:
-            with suppress(AgentError):  # reads must work while the agent is down
-                agents = await self._agent.link.receivers(task, headers, tenant=caller.tenant)
-        return {**agents, **(handoff.push or Outbox()).receivers}
+    async def _receivers_of(self, task: str) -> Mapping[str, Receiver]:
+        return ((await self._handoff(task)).push or Outbox()).receivers
 
     async def _seal(self, validated: Json) -> tuple[str, str]:
         problem = await self._push_sender.examine(validated["url"])
@@ -225,6 +190,5 @@ class TaskPushConfigs:
             raise config.not_allowed()
         return host, self._push_sender.seal(validated)
 
-    def _to_response(self, receiver: Receiver | Json, id_: str, task: str) -> Json:
-        validated = self._push_sender.unseal(receiver.sealed) if isinstance(receiver, Receiver) else receiver
-        return config.answer(validated, id_, task)
+    def _to_response(self, receiver: Receiver, id_: str, task: str) -> Json:
+        return config.answer(self._push_sender.unseal(receiver.sealed), id_, task)

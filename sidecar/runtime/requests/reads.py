@@ -17,6 +17,7 @@ from math import inf
 from typing import Any, Protocol
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, TERMINAL_STATES
+from bridge.a2a.protocol.routes import own_tenant
 from bridge.a2a.task.current_owner import NO_HOLDER, Holder, advance, holder_of
 from bridge.a2a.task.fold import TaskFold, task_json, with_history
 from bridge.a2a.task.journal_fold import refold
@@ -198,7 +199,9 @@ class TaskQueries:
         if len(sizes) < len(views):
             next_after = views[len(sizes) - 1].status_at, views[len(sizes) - 1].task_id
         await memory.reserve(memory.ANSWER_COPIES * sum(sizes))
-        return ListPage([tasks[at] for at in range(len(sizes))], total, next_after)
+        newest = {tasks[at]["id"]: tasks[at] for at in reversed(range(len(sizes)))}  # an ended task may go on
+        listed_tasks = [task for at in range(len(sizes)) if (task := tasks[at]) is newest[task["id"]]]
+        return ListPage(listed_tasks, total - len(sizes) + len(listed_tasks), next_after)
 
     async def visible(self, task: str, caller: Caller) -> TaskView:
         """Returns the view row of a task that this caller may see.
@@ -220,14 +223,23 @@ class TaskQueries:
             raise not_found(task)
         return view
 
-    async def moved_to(self, task: str) -> str:
-        """Returns the task to which this one's first message was redirected, or "". It checks no access.
+    async def locate(self, public: str, caller: Caller) -> str:
+        """Returns the journal that shows a task under this id at the caller's endpoint; "" if there is none."""
+        store = self._store
+        try:
+            task = await store.once_started(lambda: journal_of(store, public))
+        except StoreUnavailable:
+            if await store.view(task := public) is None:  # a replica that is cut off still serves what it has
+                raise
+        if (view := await store.view(task)) is None:
+            return ""
+        is_elsewhere = view.tenant != caller.tenant and own_tenant(view.tenant) == own_tenant(caller.tenant)
+        is_task = view.listed or view.state not in FINAL or await self.moved_to(task)
+        return task if is_task and not is_elsewhere else ""
 
-        For an id that a client chose, it returns the task's journal if that has another id.
-        """
+    async def moved_to(self, task: str) -> str:
+        """Returns the task to which this one's first message was redirected, or "". It checks no access."""
         view = await self._store.view(task)
-        if (view is None or not view.listed) and (journal := await journal_of(self._store, task)) != task:
-            return journal
         if view is not None and not view.listed:
             async for entry in entries_of(self._store, task):
                 if entry.kind is Kind.REPLY and entry.body is not None:

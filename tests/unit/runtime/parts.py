@@ -37,7 +37,7 @@ class Parts:
         backlog = Backlog(env, lease, store, scheduler.slots, self.credentials, AsyncMock(), lambda: [b"key"])
         factory = OwnerFactory(
             env, lease, peers, agent, scheduler, store, self.hub, self.credentials, lookup, Runs(),
-            MagicMock(), asyncio.Event(), backlog,
+            MagicMock(), MagicMock(take=AsyncMock(return_value=False)), asyncio.Event(), backlog,
         )  # fmt: skip
         self.ownership = OwnerRegistry(
             env,

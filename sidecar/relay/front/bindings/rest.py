@@ -6,20 +6,23 @@ are ``google.rpc.Status`` objects with the HTTP status from the error table, as 
 
 from __future__ import annotations
 
+from urllib.parse import quote
+
 from bridge import jsontext
+from bridge.a2a.cards.labels import HTTP_JSON
 from bridge.a2a.protocol.dialect import V10, Operation
 from bridge.a2a.protocol.faults import A2AFault, grpc_status_of, status_object
 from bridge.a2a.protocol.params import with_path
 from bridge.a2a.protocol.query import params_of_query
-from bridge.a2a.protocol.routes import RouteMatch
+from bridge.a2a.protocol.routes import Route, RouteMatch
 from bridge.a2a.protocol.shapes import normalise_request
 from bridge.errors import MalformedJson
-from sidecar.base.errors import StoreError
+from sidecar.base.errors import RpcError, StoreError
 from sidecar.base.records import Json
 from sidecar.relay.front.asgi import JSON, Receive, Scope, Send, encode_headers, respond
 from sidecar.relay.front.card import CardCache
 from sidecar.relay.front.errors import Failure, error_of, refusal, response_of, unusable_card_error
-from sidecar.relay.front.request import call_of, check_version, query_of
+from sidecar.relay.front.request import PATH_CHARACTERS, Arrival, check_params, check_version, query_of
 from sidecar.relay.front.responses import Responder, ResponseFormat
 
 A2A_JSON = (b"content-type", b"application/a2a+json")
@@ -61,9 +64,9 @@ class Rest:
         self._answers = answers
         self._cards = cards
 
-    async def __call__(self, match: RouteMatch, scope: Scope, receive: Receive, send: Send) -> None:
+    async def __call__(self, match: RouteMatch, arrival: Arrival, receive: Receive, send: Send) -> None:
         """Answers one request, whose method and path have been matched to an operation."""
-        operation = match.operation
+        operation, scope = match.operation, arrival.scope
         self._answers.count_request(operation.name)
         body = await self._answers.read_request(scope, receive, send, lambda error: failure(error, 413).body)
         if body is None:
@@ -71,15 +74,31 @@ class Rest:
         wire_format = self._wire_format(operation)
         try:
             check_version(scope, self.version)
+            params = {} if operation.kind == "card" else await self._params(match, scope, body)
+            check_params(operation, params)
+        except (A2AFault, RpcError) as error:
+            if arrival.place or arrival.may_proxy(HTTP_JSON, self.version):
+                await arrival.proxy(body)
+            else:
+                await self._answers.refuse(error, wire_format, send)
+            return
+        try:
             if operation.kind == "card":
                 await self._extended_card(match, scope, receive, send)
                 return
-            params = await self._params(match, scope, body)
-            call = call_of(scope, params, len(body), self._cards.tenant("HTTP+JSON", scope["path"]), self.version)
+            route = Route(HTTP_JSON, self.version, quote(self._base(match, arrival), PATH_CHARACTERS))
+            call = arrival.call(params, body, self._cards.tenant(HTTP_JSON, scope["path"]), route, self.version)
             del body  # it may be large, and the response may take long
             await self._answers.respond(operation, call, wire_format, receive, send)
         except Exception as error:  # noqa: BLE001 - a client is always answered
             await self._answers.refuse(error, wire_format, send)
+
+    def _base(self, match: RouteMatch, arrival: Arrival) -> str:
+        """Returns the interface's path at the agent. The sidecar's own requests put the tenant after it."""
+        path = arrival.at_agent["path"].removesuffix("/")
+        base = "/".join(path.split("/")[: -match.operation.path.count("/")])
+        tenant = f"/{match.variables['tenant']}" if "tenant" in match.variables else ""
+        return base.removesuffix(tenant) if base.endswith(tenant) else base.removeprefix(tenant)
 
     def _wire_format(self, operation: Operation) -> ResponseFormat:  # noqa: ARG002 - used by the 0.3 subclass
         """Returns the encoding of the answers."""
