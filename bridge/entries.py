@@ -43,6 +43,7 @@ class DispatchedBody(TypedDict, total=False):
     unary: str | bool  # the client did not stream. Release 0.6.0 wrote "probed"
     route: str  # how the client has reached the agent; see ``a2a.protocol.routes.Route``
     request: Json  # its HTTP request, ``sealed``; see ``sidecar.base.exchange.ClientRequest``
+    keeps_id: bool  # an operator has been given the journal's id, so the agent does not name the task
     follows: str  # the ended journal of the task that the message names
     headers: str  # this and ``digests``: see ``sidecar.runtime.journals.credentials``
     digests: str | Json
@@ -76,6 +77,7 @@ class BoundBody(TypedDict, total=False):
     task: str  # the agent's own id, as is ``context``
     context: str
     public: str  # the id that clients know, if the agent has named the task
+    named_for: str  # with the first ``public``: a digest of the caller, from which a replica derives the id's row
     has_event_ids: bool  # its clients have seen the agent's own SSE ids, which are no positions in the journal
     unparsed: bool  # its client has been passed a frame that the journal lacks
     process: str  # the launched process that has the run
@@ -199,6 +201,7 @@ class ResolvedBody(TypedDict, total=False):
     responses: list[Json]  # see ``review.resolution``
     notice: Json  # as in ``ReviewBody``
     retried: str  # the id of the task that retries a dead letter
+    public: str  # as in ``BoundBody``, which an erasure removes
     erased: bool  # see ``lifecycle.erasure``
     group: str  # tells that an erased journal was a worker's
 

@@ -213,14 +213,15 @@ REDACTION: Final = "redacted"
 REDACTED_LINE = b'{"redacted":true,'
 
 
-def to_line(task_id: str, entry: Entry, *, redacted: bool = False) -> bytes:
+def to_line(task_id: str, entry: Entry, *, redacted: bool = False, public: str = "") -> bytes:
     """Returns an entry as one line of an export, without the newline.
 
     ``body`` is the last member and holds exactly the bytes that ``body_hash`` covers. It is absent if dropped.
+    If clients know the task by another id, that is ``task``, and ``journal`` is the id that the hashes cover.
     """
     head = orjson.dumps(
         {
-            "task": task_id,
+            **({"task": task_id} if public in ("", task_id) else {"task": public, "journal": task_id}),
             "seq": entry.seq,
             "fence": {"n": entry.fence.n, "session": entry.fence.session},
             "kind": entry.kind,
@@ -254,6 +255,8 @@ def from_line(line: bytes) -> tuple[str, Entry]:
         if line.startswith(REDACTED_LINE):
             raise ValueError("it is redacted, and so only a test")
         fields = orjson.loads(head)
+        if isinstance(fields, dict) and fields.keys() >= {"task", "journal"}:
+            fields["task"] = fields.pop("journal")
         if not isinstance(fields, dict) or fields.keys() != _LINE_MEMBERS:
             # A renamed member, especially `body`, must not be mistaken for an omitted one.
             raise ValueError("its fields are not those of a journal entry")

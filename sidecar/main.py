@@ -91,6 +91,7 @@ from sidecar.relay.push import HttpPushSender, Vault
 from sidecar.relay.routing.endpoint import RouteEndpoint
 from sidecar.relay.routing.gateway import RoutingRegistry
 from sidecar.relay.routing.protocol import keys_of, session_url
+from sidecar.runtime.agent_state import task_ids
 from sidecar.runtime.agent_state.cards import CardStore, group_card_key
 from sidecar.runtime.agent_state.inquiries import Inquiries
 from sidecar.runtime.agent_state.local_agent import LocalAgent
@@ -443,8 +444,9 @@ class Sidecar:
         if cluster is None:
             return LazyConsole(deps)
         access = ClusterAccess(
-            cluster.report.build_report, cluster.dead_sessions, self.store.entries, cluster.query_other_voters
-        )
+            cluster.report.build_report, cluster.dead_sessions, self.store.entries,
+            partial(task_ids.journal_of, self.store), cluster.query_other_voters,
+        )  # fmt: skip
         console = LazyConsole(deps._replace(cluster=access))
         cluster.extensions[PEER_REQUEST] = console.answer_peer
         return console

@@ -12,6 +12,7 @@ from urllib.parse import quote
 from bridge.entries import ReviewBody, TerminalBody, parse_entry
 from bridge.journal import Entry, Kind
 from bridge.jsontext import Json
+from bridge.lifecycle.public_ids import short_id
 
 BLOCK_MAX: Final = 3000
 """Slack refuses a message with a longer block."""
@@ -27,11 +28,14 @@ def chat_message(task: str, entry: Entry, console: str) -> Json:
     name = quote(task, safe="")
     if entry.kind is Kind.REVIEW:
         body = parse_entry(entry, ReviewBody)
-        headline, command = f"Task {name[:8]} waits for a review.", f"dhp-sidecar review show {name}"
+        headline, command = f"Task {short_id(name)} waits for a review.", f"dhp-sidecar review show {name}"
         steps = [f"{each['step']}: {each.get('call', '')}".rstrip(": ") for each in body.get("effects") or ()]
         lines = [f"Reason: {body.get('reason')}", body.get("detail"), *steps]
     else:
-        headline, command = f"Task {name[:8]} was given up, and is a dead letter.", f"dhp-sidecar show {name}"
+        headline, command = (
+            f"Task {short_id(name)} was given up, and is a dead letter.",
+            f"dhp-sidecar show {name}",
+        )
         end = parse_entry(entry, TerminalBody)
         lines = [end.get("detail") or (end.get("error") or {}).get("message") or end.get("reason")]
     link = f"{console}/tasks/{name}".translate(_ESCAPES)

@@ -15,11 +15,12 @@ from bridge.entries import ResolvedBody, parse_entry
 from bridge.errors import BrokenChain
 from bridge.journal import Entry, Kind
 from bridge.lifecycle.handoff import Handoff
+from bridge.lifecycle.public_ids import public_in
 
 
-def erasure_body(by: str) -> dict[str, Any]:
+def erasure_body(by: str, named: str = "") -> dict[str, Any]:
     """Returns the body of the ``resolved`` entry that records an operator's order to erase the task."""
-    return {"by": by, "erased": True}
+    return {"by": by, "erased": True} | ({"public": named} if named else {})
 
 
 def keeps_body(kind: Kind, *, ended: bool) -> bool:
@@ -53,6 +54,7 @@ def outline(task: str, entries: Sequence[Entry]) -> Handoff:
             terminal entry, since only finished tasks are erased.
     """
     handoff = Handoff.absent(task)
+    handoff.named = public_in(task, entries)
     gone = {"task": task, **dict.fromkeys(("handoff", "owner", "id", "messageId"), "(erased)")}
     for entry in entries:
         handoff.apply(entry, gone if entry.body is None else None)

@@ -239,6 +239,7 @@ class SendCall:
         unary: the client called SendMessage, not SendStreamingMessage.
         journal: the id of the journal to continue; None for the message's ``taskId``. With "", it begins a journal.
         follows: the journal of the ended task that the message names, if it begins another under that id.
+        keeps_id: the sender is told the id of the new journal at once, so the agent does not name the task.
     """
 
     params: Json
@@ -251,6 +252,7 @@ class SendCall:
     unary: bool = False
     journal: str | None = None
     follows: str = ""
+    keeps_id: bool = False
 
     @property
     def continues(self) -> str:

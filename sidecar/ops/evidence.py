@@ -49,7 +49,7 @@ def document(verdict: Verdict, entries: Sequence[Entry]) -> Json:
     payload = handoff.dispatched
     key = payload.get("key") or {}
     return {
-        "task": verdict.task,
+        "task": verdict.public,
         "handoff": handoff.handoff_id,
         "message": key.get("messageId"),
         "tenant": key.get("tenant"),

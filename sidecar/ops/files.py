@@ -32,12 +32,12 @@ def write_files(reader: JournalReader, screen: CommandOutput, prefix: str, into:
     number = re.fullmatch(r"(?:call-)?([0-9]{1,9})", step or str(len(entries)))
     if number is None or not 0 < int(number[1]) <= len(entries):
         raise ConfigError(
-            f"--step {step!r} is no entry of the task", f"`dhp-sidecar show {task[:8]}` lists the steps"
+            f"--step {step!r} is no entry of the task", f"`dhp-sidecar show {prefix}` lists the steps"
         )
     try:
         _write(History.of(task, entries[: int(number[1])]), entries, into, screen)
     except MalformedJson as error:
-        raise WorkspaceError(f"the files of task {task} cannot be read: {error}") from None
+        raise WorkspaceError(f"the files of task {reader.listed_as(task)} cannot be read: {error}") from None
     return OK
 
 

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import cached_property
 from heapq import merge
 from typing import BinaryIO, TextIO
 
@@ -23,8 +24,10 @@ from bridge.forks.copies import possible_forks
 from bridge.forks.retries import RETRY
 from bridge.journal import NO_FENCE, Entry, Tip, tip_of, to_line
 from bridge.jsontext import Json, write
+from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
+from bridge.lifecycle.public_ids import public_in
 from bridge.lifecycle.push import Outbox, Receiver
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import is_worker_journal, task_of_work
@@ -49,7 +52,7 @@ from sidecar.base.util.command_line import (
 from sidecar.ops.timeline import command_steps, day, file_steps, rows, short_state, timeline
 from sidecar.ops.verify import Stored, Verdict, fold_valid_prefix, read_export, verify
 from sidecar.runtime.agent_state.contexts import reply_key
-from sidecar.runtime.agent_state.task_ids import journal_of
+from sidecar.runtime.agent_state.task_ids import journal_of, names_of, public_of
 
 # -----------------------------------------------------------------------------------------------------------------
 # Listing, display, verification and export of journals.
@@ -133,6 +136,24 @@ class JournalReader:
     def journal_of(self, task: str) -> str:
         """Returns the journal that shows a task under this public id, or else the id."""
         return self._runner.run(journal_of(self._reads, task))
+
+    def public_of(self, journal: str) -> str:
+        """Returns the id by which clients know a journal's task."""
+        erased = self._runner.run(self._reads.erased_entries(journal))
+        return public_in(journal, erased) if erased else self._runner.run(public_of(self._reads, journal))
+
+    @cached_property
+    def _names(self) -> dict[str, str]:
+        return names_of(self._runner.run(self._reads.named_keys()))
+
+    def listed_as(self, journal: str) -> str:
+        """Like ``public_of``, for many journals: it reads all names once."""
+        return self._names.get(journal) or public_id(journal)
+
+    def find_public(self, prefix: str) -> list[str]:
+        """Returns the public ids of the tasks for which that id or the journal's starts with a prefix."""
+        named = (journal for journal, public in self._names.items() if public.startswith(prefix))
+        return sorted({*map(self.listed_as, (*self.find(prefix), *filter(self.find, named)))})
 
     def first_entry(self, task: str) -> Entry | None:
         """Returns a journal's first entry, or None if it has none that can be read."""
@@ -270,16 +291,14 @@ def _escape_controls(json: str) -> str:
 
 
 def resolve(reader: JournalReader, prefix: str) -> str:
-    """Returns the one task id that starts with ``prefix``, or whose handoff id does.
+    """Returns the journal of the one task whose id, journal's id or handoff id starts with ``prefix``.
 
     Raises:
         NoSuchTask: the prefix is too short, or matches no task or several.
     """
-    if (journal := reader.journal_of(prefix)) != prefix:
+    if (journal := reader.journal_of(prefix)) in reader.find(journal):
         return journal
-    found = reader.find(prefix) or _find_as_printed(reader, prefix)
-    if prefix in found:
-        return prefix
+    found = reader.find_public(prefix) or _find_as_printed(reader, prefix)
     if found and len(prefix) < min(PREFIX_SHORTEST, len(found[0])):
         raise NoSuchTask(f"{prefix!r} is too short: at least four characters of the id are needed", _LISTS)
     if not found:
@@ -287,7 +306,7 @@ def resolve(reader: JournalReader, prefix: str) -> str:
     if len(found) > 1:
         listed = ", ".join(map(_id, found[:_LISTED_MAX])) + (", …" if len(found) > _LISTED_MAX else "")
         raise NoSuchTask(f"{prefix!r} is ambiguous: it matches {len(found)} task ids", listed)
-    return found[0]
+    return reader.journal_of(found[0])
 
 
 def _find_as_printed(reader: JournalReader, text: str) -> Sequence[str]:
@@ -296,8 +315,8 @@ def _find_as_printed(reader: JournalReader, text: str) -> Sequence[str]:
     if not text:
         return ()
     if not text.isascii() or "\\" in text:
-        return [task for task in reader.find("") if task.startswith(text) or _id(task).startswith(text)]
-    if found := reader.find(text) or reader.find(text := text.lower()):
+        return [task for task in reader.find_public("") if task.startswith(text) or _id(task).startswith(text)]
+    if found := reader.find_public(text) or reader.find_public(text := text.lower()):
         return found
     if not _HANDOFF_PREFIX.fullmatch(text):
         return ()
@@ -315,7 +334,7 @@ def _handoff_of(first: Entry | None) -> str:
 
 
 def _id(task: str) -> str:
-    """Returns a task id for a terminal. An agent chose it if the task was adopted."""
+    """Returns a task id for a terminal. An agent or a client may have chosen it."""
     return visible(task, sys.maxsize)
 
 
@@ -350,7 +369,7 @@ def tasks(
         if screen.json:
             screen.object(
                 {
-                    "task": view.task_id,
+                    "task": reader.listed_as(view.task_id),
                     "context": view.context_id,
                     "state": view.state,
                     "task_state": view.task_state,
@@ -365,7 +384,9 @@ def tasks(
             screen.line(screen.paint(f"{'TASK':<36}  {'HANDOFF':<10}  {'TASK STATE':<14}  SINCE", BOLD))
         colour = {"completed": GREEN, "failed": RED, "review": RED, "orphaned": YELLOW}.get(view.state, "")
         handoff = screen.paint(f"{view.state:<10}", colour)
-        screen.line(f"{_id(view.task_id):<36}  {handoff}  {task_state:<14}  {day(view.status_at)}")
+        screen.line(
+            f"{_id(reader.listed_as(view.task_id)):<36}  {handoff}  {task_state:<14}  {day(view.status_at)}"
+        )
     if not shown and not screen.json:
         screen.line("no tasks")
     return OK
@@ -416,14 +437,15 @@ def show(
     task = resolve(reader, prefix)
     entries = read_journal(reader, task)
     handoff, problems = fold_valid_prefix(task, entries)
-    parent, children = handoff.dispatched.get("parent"), handoff.calls.child_tasks() if handoff.calls else []
+    public, children = public_in(task, entries), handoff.calls.child_tasks() if handoff.calls else []
+    parent, original = (_link(reader, each) for each in (handoff.dispatched.get("parent"), handoff.fork))
     files, commands = (file_steps(entries), command_steps(entries)) if handoff.calls else ([], [])
     forks, protection = _forks(reader, handoff), protection_of(handoff, entries, late_uses(reader, task))
     refusal = refusal_notice(reader.value(REFUSED_KEY + task))
     if screen.json:
         screen.object(
             {
-                "task": task,
+                "task": public,
                 "handoff": handoff.handoff_id,
                 "state": str(handoff.state),
                 "owner": handoff.owner,
@@ -437,7 +459,7 @@ def show(
                 **({"calls": handoff.calls.totals()} if handoff.calls else {}),
                 **({"parent": parent} if parent else {}),
                 **({"children": children} if children else {}),
-                **({"fork_of": handoff.fork} if handoff.fork else {}),
+                **({"fork_of": original} if original else {}),
                 **({"forks": forks} if forks else {}),
                 **({"files": files} if files else {}),
                 **({"commands": commands} if commands else {}),
@@ -449,7 +471,7 @@ def show(
     began = f", began {day(entries[0].at)}" if entries else ""
     size = counted(len(entries), "entry", "entries")
     runs = "content erased" if is_erased(entries) else counted(handoff.attempts, "run")
-    screen.line(f"{screen.paint('task', BOLD)} {_id(task)}")
+    screen.line(f"{screen.paint('task', BOLD)} {_id(public)}")
     screen.line(
         f"{handoff.state}{began}, {size}, {runs}, owner {handoff.owner or 'none'} at fence {handoff.fence.n}"
     )
@@ -480,13 +502,22 @@ def show(
     return PROBLEMS_FOUND if problems else OK
 
 
+def _link(reader: JournalReader, link: Json | None) -> Json | None:
+    """Returns a reference to another task with that task's public id."""
+    if not (isinstance(link, dict) and link):
+        return None
+    task = link.get("public") or reader.public_of(link["task"])
+    return {name: value for name, value in link.items() if name != "public"} | {"task": task}
+
+
 def relatives(reader: JournalReader, handoff: Handoff) -> Iterator[str]:
     """Yields a line for a task's parent, its original, and each of its forks and children."""
-    if isinstance(parent := handoff.dispatched.get("parent"), dict):
+    if parent := _link(reader, handoff.dispatched.get("parent")):
         yield f"parent: {_id(parent['task'])} ({step_of(parent['call'])})"
     if handoff.fork:
         start = f", from its {visible(handoff.fork['step'])}" if "step" in handoff.fork else ""
-        yield f"{RETRY if RETRY in handoff.fork else 'fork'} of: {_id(handoff.fork['task'])}{start}"
+        original = _id(reader.public_of(handoff.fork["task"]))
+        yield f"{RETRY if RETRY in handoff.fork else 'fork'} of: {original}{start}"
     for fork in _forks(reader, handoff):
         yield f"forked as: {fork}"
     for child in handoff.calls.child_tasks() if handoff.calls else ():
@@ -527,8 +558,14 @@ def _forks(reader: JournalReader, handoff: Handoff) -> list[str]:
 def export(reader: JournalReader, screen: CommandOutput, prefix: str) -> int:
     """Writes one journal as JSON Lines, which ``verify --file`` can check without the store."""
     task = resolve(reader, prefix)
-    screen.records(to_line(task, entry) for entry in read_journal(reader, task))
+    screen.records(lines_of(task, read_journal(reader, task)))
     return OK
+
+
+def lines_of(task: str, entries: Sequence[Entry], *, redacted: bool = False) -> Iterator[bytes]:
+    """Returns the lines of a journal's export."""
+    public = public_in(task, entries)
+    return (to_line(task, entry, redacted=redacted, public=public) for entry in entries)
 
 
 def verify_store(reader: JournalReader, screen: CommandOutput, prefix: str = "") -> int:
@@ -561,7 +598,9 @@ def read_journal(reader: JournalReader, task: str) -> Sequence[Entry]:
     try:
         return reader.entries(task)
     except BridgeError as error:
-        raise Unreadable(f"task {task}: {error}", "`dhp-sidecar verify` checks the other journals") from error
+        raise Unreadable(
+            f"task {reader.listed_as(task)}: {error}", "`dhp-sidecar verify` checks the other journals"
+        ) from error
 
 
 def verdict_of(reader: JournalReader, task: str) -> Verdict:
@@ -578,7 +617,7 @@ def read_verified(reader: JournalReader, task: str, tries: int = _MOVED_TRIES) -
         try:
             entries = reader.entries(task)
         except BridgeError as error:
-            return verify(task, (), unreadable=str(error)), ()
+            return replace(verify(task, (), unreadable=str(error)), public=reader.listed_as(task)), ()
         if reader.tip(task) == tip:
             return verify(task, entries, Stored(view, tip, shown_seq)), entries
     return replace(verify(task, entries), note=MOVING), entries
@@ -593,7 +632,7 @@ def _report(screen: CommandOutput, verdicts: Iterable[Verdict], problems: Sequen
             continue
         mark = screen.paint("WRONG", RED) if verdict.problems else screen.paint("ok   ", GREEN)
         size = counted(verdict.entries, "entry", "entries")
-        screen.line(f"{mark}  {_id(verdict.task)}  {verdict.state}, {size}, fence {verdict.tip.fence.n}")
+        screen.line(f"{mark}  {_id(verdict.public)}  {verdict.state}, {size}, fence {verdict.tip.fence.n}")
         screen.line(f"       {verdict.tip.hash}")
         for problem in filter(None, (*verdict.problems, verdict.note)):
             screen.line(f"       {problem}")
@@ -622,12 +661,12 @@ def list_undelivered(reader: JournalReader, screen: CommandOutput) -> int:
         try:
             outbox = Handoff.fold(task, reader.entries(task)).push or Outbox()
         except BridgeError as error:
-            screen.line(f"{_id(task)}  cannot be read, see `dhp-sidecar verify`: {error}")
+            screen.line(f"{_id(reader.listed_as(task))}  cannot be read, see `dhp-sidecar verify`: {error}")
             continue
         for receiver in outbox.receivers.values():
             if receiver.after < outbox.shown:
                 found += 1
-                _write(screen, task, receiver, outbox)
+                _write(screen, reader.listed_as(task), receiver, outbox)
     if not found and not screen.json:
         screen.line("no undelivered notifications")
     return OK

@@ -107,7 +107,7 @@ class _Summary:
 
     def lines(self, most: int) -> Iterator[Line]:
         """Yields the summary, with at most ``most`` items of each list."""
-        yield "task", self._handoff.task_id
+        yield "task", visible(self._handoff.public, sys.maxsize)
         yield "asked", "(erased)" if is_erased(self._entries) else visible(self._history.title, 130) or "(no text)"
         yield from self._state()
         if (protection := self._protection) is not None:
@@ -176,7 +176,7 @@ class _Summary:
 
     def next_commands(self) -> Iterator[Line]:
         """Yields what the task needs of its user."""
-        state, task = self._handoff.state, self._handoff.task_id
+        state, task = self._handoff.state, self._handoff.public
         if state is State.REVIEW:
             yield "next", self.command("review show")
         elif state is State.SUSPENDED and not self._history.is_worker and not self._handoff.due:
@@ -193,8 +193,8 @@ class _Summary:
 
     def command(self, action: str, *words: str) -> str:
         """Returns a command about the task, ready to paste."""
-        task = self._handoff.task_id
-        name = task[:_SHORT_ID] if len(self._reader.find(task[:_SHORT_ID])) == 1 else task
+        task = self._handoff.public
+        name = task[:_SHORT_ID] if len(self._reader.find_public(task[:_SHORT_ID])) == 1 else task
         return command_line(action, [name, *words], self._options)
 
 

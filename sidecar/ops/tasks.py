@@ -24,6 +24,7 @@ from bridge.forks.copies import FORK
 from bridge.journal import TERMINAL, Entry, tip_of
 from bridge.lifecycle.deadletter import dead_letter_info, settled_by
 from bridge.lifecycle.erasure import is_erased
+from bridge.lifecycle.public_ids import public_in, short_id
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import PRINCIPAL, is_worker_journal
 from bridge.review import DONE, NOT_DONE
@@ -49,7 +50,6 @@ from sidecar.store.backends import backend_for
 Direct = Callable[[TaskOrder], Json]
 _ORDER_FIELDS = ("why", "to", "force", "deadline", "step", "review")
 _DAY_S = 86_400
-_SHORT = 8
 _WIDEST = 500
 _UNREADABLE, _BAD_EVIDENCE = "unreadable", "bad_evidence"
 
@@ -70,9 +70,10 @@ def run_task_command(screen: CommandOutput, config: Config, args: argparse.Names
                 return list_reviews(reader, screen, options)
             found = _listed(reader, {State.FAILED, State.EXPIRED}, _dead_letter)
             return _print_list(screen, found, "no unresolved dead letters", options)
-        task = inspect.resolve(reader, args.task)
+        journal = inspect.resolve(reader, args.task)
+        task = reader.public_of(journal)
         try:
-            entries = reader.entries(task)
+            entries = reader.entries(journal)
             workers, review = is_worker_journal(entries), open_review(entries) or {}
             workers = workers and not (config.peer_urls or reader.entries(MEMBERS))  # only a sidecar reaches peers
         except BridgeError as error:
@@ -87,7 +88,7 @@ def run_task_command(screen: CommandOutput, config: Config, args: argparse.Names
         action, answers = order_of(review, args)
         details |= answers
     if action == FORK and getattr(args, "step", None) == "":
-        raise ConfigError("--from needs a step", f"dhp-sidecar calls {task[:_SHORT]} lists the steps")
+        raise ConfigError("--from needs a step", f"dhp-sidecar calls {short_id(task)} lists the steps")
     if workers:
         direct = partial(_of_erased, config.store.url, entries) if is_erased(entries) else direct
         status = _directly(screen, TaskOrder(action, task, current_operator(), **details), direct)
@@ -96,8 +97,8 @@ def run_task_command(screen: CommandOutput, config: Config, args: argparse.Names
             "--deadline applies only to workers' handoffs, not to a client's task", "remove --deadline"
         )
     else:
-        order = {"action": action, "task": task, **details}
-        status = _answer(screen, task, *send_order(config, TASKS, order), action)
+        order = {"action": action, "task": journal, **details}
+        status = _answer(screen, task, *send_order(config, TASKS, order), action, journal)
     if action == "resolve" and status == OK and not screen.json:
         _print_consequences(screen, review, details.get("done", {}) | details.get("responses", {}))
     if action == "erase" and status == OK and config.store.remote and not screen.json:
@@ -141,11 +142,11 @@ def show_review(reader: JournalReader, screen: CommandOutput, prefix: str, optio
         entries = inspect.read_journal(reader, task)
     except inspect.Unreadable:
         if damage and not screen.json:
-            _print_advice(screen, damage, advice(task, damage, options))
+            _print_advice(screen, damage, advice(reader.public_of(task), damage, options))
         raise
     is_open = TERMINAL.isdisjoint(each.kind for each in entries) and not fold_valid_prefix(task, entries)[1]
     review = damage or (open_review(entries) if is_open else None)
-    found = advice(task, review, options) if review else {}
+    found = advice(public_in(task, entries), review, options) if review else {}
     if screen.is_for_a_person:
         status = show_summary(reader, screen, task, options, has_advice=bool(review))
     else:
@@ -193,7 +194,9 @@ def _of_erased(url: str, entries: Sequence[Entry], order: TaskOrder) -> Json:
     return {"task": order.task, "state": "erased"}
 
 
-def _answer(screen: CommandOutput, task: str, status: int, answer: Json, action: str = "") -> int:
+def _answer(
+    screen: CommandOutput, task: str, status: int, answer: Json, action: str = "", journal: str = ""
+) -> int:
     if screen.json:
         screen.object(answer)
     elif status != http.client.OK:
@@ -214,7 +217,7 @@ def _answer(screen: CommandOutput, task: str, status: int, answer: Json, action:
         if "displaced" in answer:
             for path in answer["displaced"]:
                 screen.line(f"  kept displaced files that no snapshot has: {visible(str(path), 4096)}")
-            screen.line(f"  on other hosts, look in workspace.state_directory for */displaced/*-{task[:8]}-*")
+            screen.line(f"  on other hosts, look in workspace.state_directory for */displaced/*-{journal[:8]}-*")
         for copy in answer.get("copies") or ():
             screen.line(f"  task {visible(str(copy))} shares content with it by a fork, and was not erased")
     if FORK in answer or ("recorded" in answer and not screen.json):
@@ -241,7 +244,7 @@ def _listed(
         if details is not None or (State.REVIEW in states and view.state not in FINAL):
             details = _bad_evidence(reader, view) or details
         if details is not None:
-            yield {"task": view.task_id, "context": view.context_id, **details}
+            yield {"task": reader.listed_as(view.task_id), "context": view.context_id, **details}
 
 
 def _print_list(screen: CommandOutput, items: Iterable[Json], none: str, options: Sequence[str]) -> int:
@@ -270,7 +273,8 @@ def _read_details(
     try:
         return extract(reader.entries(view.task_id))
     except BridgeError as error:
-        return {"reason": _UNREADABLE, "detail": f"see dhp-sidecar verify {view.task_id[:_SHORT]}: {error}"}
+        task = short_id(reader.listed_as(view.task_id))
+        return {"reason": _UNREADABLE, "detail": f"see dhp-sidecar verify {task}: {error}"}
 
 
 def _bad_evidence(reader: JournalReader, view: TaskView) -> Json | None:

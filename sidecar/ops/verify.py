@@ -21,6 +21,7 @@ from bridge.jsontext import parse
 from bridge.lifecycle.envelope import verify_envelope
 from bridge.lifecycle.erasure import erased_by, is_erased, outline
 from bridge.lifecycle.handoff import Handoff
+from bridge.lifecycle.public_ids import public_in
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import Work, is_worker_journal
 from sidecar.base.records import Caller, TaskView
@@ -40,6 +41,7 @@ class Verdict:
         tip: the end of those entries. Two copies of a journal are compared by its hash.
         problems: descriptions of the problems found; empty if the journal is valid.
         note: a caveat about anything that could not be checked.
+        public: the id that clients know; ``task`` is the journal's.
     """
 
     task: str
@@ -48,11 +50,12 @@ class Verdict:
     tip: Tip
     problems: tuple[str, ...] = ()
     note: str = ""
+    public: str = field(default="", kw_only=True)
 
     def as_json(self) -> dict[str, Any]:
         """Returns the verdict as an object for ``verify --json``."""
         return {
-            "task": self.task,
+            "task": self.public or self.task,
             "ok": not self.problems,
             "entries": self.entries,
             "state": str(self.state),
@@ -124,7 +127,7 @@ def verify(task: str, entries: Sequence[Entry], stored: Stored | None = None, *,
         return _verdict(Handoff.absent(task), unreadable)
     if is_erased(entries):
         return _verify_erased(task, entries, stored)
-    found = _verify_journal(task, entries, stored)
+    found = replace(_verify_journal(task, entries, stored), public=public_in(task, entries))
     return found if found.problems or found.note else replace(found, note=_forced_change_warning(entries))
 
 
@@ -202,7 +205,7 @@ def _verify_journal(task: str, entries: Sequence[Entry], stored: Stored | None) 
 
 
 def _verdict(handoff: Handoff, *problems: str) -> Verdict:
-    return Verdict(handoff.task_id, handoff.tip.seq, handoff.state, handoff.tip, problems)
+    return Verdict(handoff.task_id, handoff.tip.seq, handoff.state, handoff.tip, problems, public=handoff.public)
 
 
 def _cut_off(handoff: Handoff, stored: Stored | None) -> list[str]:

@@ -61,6 +61,7 @@ def search_values(scan: TaskScan) -> dict[str, Any]:
     return {
         "low": numbers.start, "high": numbers.stop - 1, "states": orjson.dumps(scan.states).decode(),
         "text": scan.text, "prefix": scan.text.lower(), "message": b'"messageId":' + orjson.dumps(scan.text),
+        "public": b'"public":' + orjson.dumps(scan.text)[:-1],
         "word": max(re.findall("[a-z0-9]*", scan.text.lower()), key=len), "most": scan.limit,
     }  # fmt: skip
 

@@ -212,7 +212,7 @@ class Stage:
 
     async def task_ids(self) -> list[str]:
         """Returns the ids of all dispatched tasks, including those that no client has learned."""
-        return await self._read(lambda reader: list(reader.find("")))
+        return await self._read(lambda reader: reader.find_public(""))
 
     async def verify(self) -> None:
         """Runs ``dhp-sidecar verify`` on the whole store and asserts that it passes."""

@@ -36,18 +36,18 @@ class Parent(NamedTuple):
     Attributes:
         depth: the number of tasks above the child.
         is_resent: the message may have arrived before.
+        public: the id that the parent's agent has given it, if known; ``task`` is its journal's.
     """
 
     task: str
     call: int
     depth: int = 1
     is_resent: bool = False
+    public: str = ""
 
     def header(self) -> str:
         """Returns the value of ``DHP-Parent``."""
-        return urlencode(
-            {"task": self.task, "call": self.call, "depth": self.depth, "resent": int(self.is_resent)}
-        )
+        return urlencode(self.stored() | {"resent": int(self.is_resent)})
 
     @classmethod
     def of(cls, headers: Mapping[str, str]) -> Parent | None:
@@ -58,11 +58,13 @@ class Parent(NamedTuple):
             0 < len(found.get("task", "")) <= _TEXT_MAX and all(re.fullmatch("[0-9]{1,9}", n) for n in numbers)
         ):
             return None
-        return cls(found["task"], int(numbers[0]), int(numbers[1]), found.get("resent") == "1")
+        public = found.get("public", "")[:_TEXT_MAX]
+        return cls(found["task"], int(numbers[0]), int(numbers[1]), found.get("resent") == "1", public)
 
     def stored(self) -> Json:
         """Returns the ``parent`` member of the child's ``dispatched`` entry."""
-        return {"task": self.task, "call": self.call, "depth": self.depth}
+        named = {"public": self.public} if self.public else {}
+        return {"task": self.task, "call": self.call, "depth": self.depth, **named}
 
     def began_task(self, dispatched: Mapping[str, Any]) -> bool:
         """Whether this call began the task with that ``dispatched`` entry."""

@@ -14,6 +14,7 @@ from sidecar.base.records import (
     Caller,
     DeadlineRow,
     Encryption,
+    KeyRow,
     OrphanRow,
     ScannedTask,
     SessionRow,
@@ -151,6 +152,10 @@ class StoreInspector(TaskCatalog, WorkScan, Protocol):
 
     async def task_ids(self, after: str = "", limit: int = 1000, *, with_receivers: bool = False) -> list[str]:
         """Returns one page of sorted task ids; ``with_receivers``: only tasks that ever had a push receiver."""
+        ...
+
+    async def named_keys(self) -> list[KeyRow]:
+        """Returns the key rows with the ids that agents have given to tasks. It reads all keys."""
         ...
 
     async def callers(self) -> list[Caller]:

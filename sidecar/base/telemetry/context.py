@@ -4,13 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from bridge.lifecycle.chosen_ids import public_id
+from sidecar.base.util.caches import BoundedDict
+
 PLAIN: Mapping[str, object] = {"plain": True}
 """The ``extra`` of an info line that a person at a terminal should see. Other info lines are left out there."""
 
+PUBLIC_IDS = BoundedDict[str, str](20_000)
+"""The ids that agents have given to recent tasks, by journal. Log lines show them instead of the journals'."""
 
 REPEAT_S = 60.0
 CHANGES_S = 5.0
 """The minimum interval between two log lines about one problem, however often its description changes."""
+
+
+def shown_id(journal: str) -> str:
+    """Returns the id by which clients know a journal's task, as far as this process has learned it."""
+    return PUBLIC_IDS.get(journal) or public_id(journal)
 
 
 class LogThrottle:

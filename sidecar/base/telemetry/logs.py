@@ -16,9 +16,10 @@ from typing import Any, TextIO
 
 import orjson
 
+from bridge.lifecycle.public_ids import journals_in, short_id, with_public_ids
 from bridge.secret_names import LOG_FIELD, LOG_TEXT_NAME
 from sidecar.base.config import LogOptions
-from sidecar.base.telemetry.context import PLAIN
+from sidecar.base.telemetry.context import PLAIN, shown_id
 from sidecar.base.util.command_line import DIM, paint, visible
 
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName", "color_message"}
@@ -130,6 +131,8 @@ class PlainLines(TextLines):
 def fields_of(record: logging.LogRecord) -> dict[str, Any]:
     """Returns a record's redacted fields, task, fence and session first."""
     found = {key: value for key, value in vars(record).items() if key not in _STANDARD}
+    if isinstance(journal := found.get("task"), str) and (public := shown_id(journal)) != journal:
+        found |= {"task": public, "journal": journal}  # lines from before the agent's first event have only this
     leading = {key: found.pop(key) for key in _FIRST if key in found}
     return {key: _hidden(key, value) for key, value in {**leading, **found}.items()}
 
@@ -157,9 +160,10 @@ def _hidden(key: str, value: Any) -> Any:
 
 def _message(record: logging.LogRecord) -> str:
     try:
-        return record.getMessage()
+        text = record.getMessage()
     except Exception as error:  # noqa: BLE001 - a bad format string must not break the caller
         return f"{record.msg!r} (cannot be formatted: {error})"
+    return with_public_ids(text, {journal: shown_id(journal) for journal in journals_in(text)})
 
 
 def _to_json(line: dict[str, Any]) -> bytes:
@@ -178,7 +182,7 @@ def _escape(text: str) -> str:
 
 def _short(key: str, value: Any) -> str:
     text = _escape(str(value))
-    return text[:8] if key in ("task", "session") else text
+    return short_id(text) if key == "task" else text[:8] if key in ("journal", "session") else text
 
 
 def _when(record: logging.LogRecord) -> datetime:

@@ -27,6 +27,7 @@ from bridge.lifecycle.attempts import PLANNED, STOPPING
 from bridge.lifecycle.handoff import Handoff, attempts_delta
 from sidecar.base.errors import RpcError, SidecarError
 from sidecar.base.records import Frame, Json
+from sidecar.base.telemetry.context import shown_id
 from sidecar.base.telemetry.export import Tracer
 from sidecar.base.telemetry.requests import NOTES, RequestNotes
 
@@ -160,6 +161,8 @@ class RequestSpan(RequestNotes):
         if self._last_status:
             event = parse_stored(self._last_status)
             attributes |= {"a2a.task.state": state_of(event), "gen_ai.conversation.id": context_id_of(event)}
+        if isinstance(task := attributes.get("a2a.task.id"), str):
+            attributes["a2a.task.id"] = shown_id(task)
         parent = self._client or (self._new_task if attributes.get("a2a.task.id") else None)
         span = self._tracing.tracer.start(self._method, self._ids, parent, self._began_ns, server=True)
         self._tracing.end(span, attributes, self._error)
@@ -280,7 +283,7 @@ class TaskSpans:
 
     def _end(self, span: Span, entry: Entry, body: Json, facts: Json, error: str) -> None:
         context_id, state = self._shown()
-        facts |= {"a2a.task.id": self._handoff.task_id, "gen_ai.conversation.id": context_id}
+        facts |= {"a2a.task.id": self._handoff.public, "gen_ai.conversation.id": context_id}
         if entry.kind not in (Kind.REPLY, Kind.EXPIRED):
             facts["a2a.task.state"] = body.get("state") if entry.kind is Kind.SUSPENDED else state
         # Entries have whole milliseconds. Rounding the end up keeps a short span from having no duration.

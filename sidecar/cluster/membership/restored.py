@@ -23,6 +23,7 @@ from sidecar.base.telemetry.context import LogThrottle
 from sidecar.cluster.connections import PeerConnections
 from sidecar.cluster.membership.members import Members
 from sidecar.cluster.rpc.stub import PeerLink
+from sidecar.runtime.agent_state.task_ids import rows_of_entries
 from sidecar.runtime.journals.views import last_activity_ms, row_of, task_identity
 from sidecar.store.sqlite.queries import committed_positions
 from sidecar.store.sqlite.snapshot import RESTORED
@@ -124,9 +125,10 @@ class RestoredVoter:
 
 
 def _view(task: str, journal: Sequence[Entry]) -> AppendMetadata:
-    """Returns the task view of a journal, as the task's owner would have sent it."""
+    """Returns the task view and the named row of a journal, as the task's owner would have sent them."""
     if task == MEMBERS:
         return NO_METADATA
     handoff = Handoff.fold(task, journal)
     caller, context, fold = task_identity(handoff, journal)
-    return AppendMetadata(row_of(handoff, fold, caller, context, last_activity_ms(journal)), len(journal))
+    view = row_of(handoff, fold, caller, context, last_activity_ms(journal))
+    return AppendMetadata(view, len(journal), rows_of_entries(task, journal))

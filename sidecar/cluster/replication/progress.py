@@ -10,6 +10,7 @@ from bridge.consensus.quorum import Append, Appended, Granted, Refusal, Refused
 from bridge.journal import Fence, genesis
 from sidecar.base.records import NO_METADATA, AppendMetadata, KeyRow, TaskView
 from sidecar.base.util.background import next_pause
+from sidecar.runtime.agent_state.task_ids import rows_of_entries
 
 # -----------------------------------------------------------------------------------------------------------------
 # Each voter's replication progress under one fence, and its latest proof of the ownership.
@@ -282,9 +283,10 @@ class PendingMetadata:
             self._sent[voter] = view_seq
         else:
             view = None
-        if view is None and not self._keys and not self._inbox:
+        keys = rows_of_entries(append.task, append.entries)  # an earlier owner may have written them
+        if view is None and not keys and not self._keys and not self._inbox:
             return NO_METADATA
-        keys = tuple(row for seq, rows in self._keys if append.after_seq < seq <= end for row in rows)
+        keys += tuple(row for seq, rows in self._keys if append.after_seq < seq <= end for row in rows)
         inbox: tuple[int, ...] = ()
         if voter == self._own_voter:
             inbox = tuple(each for seq, ids in self._inbox if seq <= append.committed for each in ids)

@@ -29,7 +29,6 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Message, Receive, Scope, Send
 
 from bridge.forks.copies import FORK
-from bridge.journal import to_line
 from bridge.jsontext import write
 from bridge.lifecycle.states import State
 from sidecar.base.config.store_url import redacted
@@ -38,7 +37,7 @@ from sidecar.base.util.background import wait_for_event
 from sidecar.ops import evidence
 from sidecar.ops.calls import CallView, NoSuchCall
 from sidecar.ops.helptext import LOCAL_TOOLS
-from sidecar.ops.inspect import NoSuchTask
+from sidecar.ops.inspect import NoSuchTask, lines_of
 from sidecar.ops.operators import read_body
 from sidecar.ops.orders import Answer
 from sidecar.ops.reviews import arguments_of, control_options
@@ -271,12 +270,13 @@ class Console:
             record = request.state.record = await self._records.read(request.path_params["task"])
         record.forks = await self._records.forks(record)
         record.refusal = await self._records.refusal(record)
-        record.late_uses = await self._records.late_uses(record.row.task)
+        record.late_uses = await self._records.late_uses(record.row.journal)
         which, before = request.query_params.get("entries", ""), _number(request.query_params, "before", 0)
         owner_gone = bool(record.entries) and record.entries[-1].fence.session in await self._hosts.dead_sessions()
         row = self._index.with_stuck_reason(record.row, owner_gone=owner_gone)
         lanes = await asyncio.to_thread(picture.draw, record.history.lanes, int(time.time() * 1000))
         values = {"record": record, "row": row, "lanes": lanes, "which": which, "before": before}
+        values["relatives"] = await self._records.relatives(record)
         return Page("task", values | {"calls_page": _number(request.query_params, "calls", 0)})
 
     async def _call(self, request: Request) -> Page:
@@ -292,7 +292,7 @@ class Console:
 
     async def _journal(self, request: Request) -> Response:
         record = await self._records.read(request.path_params["task"])
-        lines = (to_line(record.row.task, entry) + b"\n" for entry in record.entries)
+        lines = (line + b"\n" for line in lines_of(record.row.journal, record.entries))
         return _download(await asyncio.to_thread(b"".join, lines), "application/jsonl", f"{record.row.task}.jsonl")
 
     # -------------------------------------------------------------------------------------------------------------

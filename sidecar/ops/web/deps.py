@@ -22,6 +22,7 @@ class ClusterAccess(NamedTuple):
         report: returns this sidecar's view of the members, sessions and gossip.
         dead_sessions: returns the known sessions that have lost their lease.
         entries: returns a task's next entries after a position, from any host.
+        journal_of: returns the journal of a public id, from any host.
         query_voters: sends a ``PEER_REQUEST`` to the voters, unless the local store holds every task. Returns each
             reply by the voter's name, or None for a voter that gave none.
     """
@@ -29,6 +30,7 @@ class ClusterAccess(NamedTuple):
     report: Callable[[], Awaitable[Mapping[str, Any]]]
     dead_sessions: Callable[[], Collection[str]]
     entries: Callable[[str, int], Awaitable[Sequence[Entry]]]
+    journal_of: Callable[[str], Awaitable[str]]
     query_voters: Callable[[str, bytes], Awaitable[Mapping[str, bytes | None]]]
 
 

@@ -21,6 +21,7 @@ from bridge.consensus.placement import MEMBERS
 from bridge.journal import Entry
 from bridge.jsontext import write
 from bridge.lifecycle.deadletter import dead_letter_info, settled_by
+from bridge.lifecycle.public_ids import public_in
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.summary import WORKING
 from bridge.lifecycle.work import GROUP, PRINCIPAL
@@ -60,6 +61,8 @@ class Row(msgspec.Struct, frozen=True):
     """What lists show about one task. Most fields are those of ``History``.
 
     Attributes:
+        task: the id that clients know.
+        journal: the id of its journal.
         seq: the length of its journal.
         worker: it is a worker's handoff.
         dead_letter: ``dead_letter_info``, while no operator has settled it.
@@ -89,6 +92,7 @@ class Row(msgspec.Struct, frozen=True):
     task_state: str = ""
     spent: Cost | None = None
     saved: Cost | None = None
+    journal: str = ""
 
     @classmethod
     def from_entries(cls, task: str, seq: int, entries: Sequence[Entry], history: History, *, worker: bool) -> Row:
@@ -99,9 +103,10 @@ class Row(msgspec.Struct, frozen=True):
                 first = entries[0]._replace(body=write({"group": GROUP if worker else ""}))  # it may be omitted
                 dead_letter = None if settled_by(entries) else dead_letter_info([first, *entries[1:]])
         return cls(
-            task, seq, worker, history.title, history.state, history.owner, history.attempts, len(history.lost),
-            history.rescued, history.error[:_ERROR_MAX], history.began_at, history.progress_at,
-            history.calls_saved, history.model_calls_saved, history.tokens_saved, history.review, dead_letter,
+            public_in(task, entries), seq, worker, history.title, history.state, history.owner, history.attempts,
+            len(history.lost), history.rescued, history.error[:_ERROR_MAX], history.began_at,
+            history.progress_at, history.calls_saved, history.model_calls_saved, history.tokens_saved,
+            history.review, dead_letter, journal=task,
         )  # fmt: skip
 
     @property
@@ -203,7 +208,8 @@ class TaskIndex:
             return found
         parts = [found, *(msgspec.json.decode(each, type=QueryResult) for each in replies.values() if each)]
         copies = sorted((row for part in parts for row in part.rows), key=lambda row: row.seq)
-        rows = sorted({row.task: row for row in copies}.values(), key=lambda row: (-row.began_at, row.task))
+        newest = {row.journal or row.task: row for row in copies}  # an older peer sends only ``task``
+        rows = sorted(newest.values(), key=lambda row: (-row.began_at, row.task))
         return QueryResult(
             rows[: wanted.limit], len(rows) > wanted.limit or any(part.more for part in parts),
             any(part.partial for part in parts), [name for name, reply in replies.items() if not reply],

@@ -11,6 +11,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 
 import sidecar
 from bridge.advice import advice
+from bridge.lifecycle.public_ids import short_id
 from sidecar.base.util.command_line import counted
 from sidecar.ops import timeline
 from sidecar.ops.web.actions import ACTIONS
@@ -46,7 +47,7 @@ _TEMPLATES = Environment(
 _TEMPLATES.filters |= {
     "duration": duration, "ago": _ago, "day": timeline.day, "clock": timeline.clock, "counted": counted,
     "number": "{:,}".format, "json": lambda value: json.dumps(value, default=str),
-    "shown": lambda value: json.dumps(value, default=str, ensure_ascii=False),
+    "shown": lambda value: json.dumps(value, default=str, ensure_ascii=False), "short": short_id,
 }  # fmt: skip
 _TEMPLATES.globals |= {
     "link": _link, "advice": advice, "ACTIONS": ACTIONS, "VIEWS": VIEWS, "EXAMINED_MAX": EXAMINED_MAX,

@@ -47,6 +47,7 @@ from sidecar.ops.inspect import (
 from sidecar.ops.verify import Verdict, fold_valid_prefix, verify
 from sidecar.ops.web.deps import ClusterAccess
 from sidecar.ops.web.index import Row
+from sidecar.runtime.agent_state.task_ids import public_of
 
 T = TypeVar("T")
 
@@ -209,7 +210,7 @@ class TaskRecord:
             for entry in self.entries:
                 if entry.kind is Kind.CALL and entry.body is not None:
                     ledger.apply(parse_entry(entry))
-            found = [("Parent", parent["task"], step_of(parent["call"]))] if isinstance(parent, dict) else []
+            found = [("Parent", parent.get("public") or parent["task"], step_of(parent["call"]))] if parent else []
             if fork := self.dispatched.get("fork"):
                 heading = "Retry of" if RETRY in fork else "Fork of"
                 found.append((heading, fork["task"], f"from its {fork['step']}" if "step" in fork else ""))
@@ -278,11 +279,13 @@ class TaskRecords:
             try:
                 local = await asyncio.to_thread(self._read_locally, name)
             except NoSuchTask:
-                if not (entries := await self._fetch_from_peers(name, ())):
-                    raise
                 task, context = name, ""
+                with suppress(StoreError):
+                    task = await self._cluster.journal_of(name) if self._cluster else name
+                if not (entries := await self._fetch_from_peers(task, ())):
+                    raise
             else:
-                task, context = local.row.task, local.context
+                task, context = local.row.journal, local.context
                 if (
                     local.erased
                     or local.verdict.problems
@@ -293,7 +296,7 @@ class TaskRecords:
 
     async def is_current(self, record: TaskRecord) -> bool:
         """Returns whether nothing has been added to a record's journal or removed from it."""
-        task, seq = record.row.task, record.row.seq
+        task, seq = record.row.journal, record.row.seq
         row = await self._store.handoff_row(task)
         if row is not None and (row.voter.committed > seq or row.voter.purged != record.erased):
             return False
@@ -308,9 +311,14 @@ class TaskRecords:
                     found[generation] = task  # noqa: PERF403 - the search reads it
         return [*found.values()]
 
+    async def relatives(self, record: TaskRecord) -> list[tuple[str, str, str]]:
+        """Returns ``TaskRecord.relatives`` with public ids."""
+        links = await asyncio.to_thread(lambda: record.relatives)
+        return [(heading, task and await public_of(self._store, task), text) for heading, task, text in links]
+
     async def refusal(self, record: TaskRecord) -> str:
         """Returns the notice of a refused effect that may be a task's, or ""."""
-        return refusal_notice(await self._store.get_value(REFUSED_KEY + record.row.task))
+        return refusal_notice(await self._store.get_value(REFUSED_KEY + record.row.journal))
 
     async def late_uses(self, task: str) -> dict[str, int]:
         """See ``inspect.late_uses``."""

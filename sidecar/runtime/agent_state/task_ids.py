@@ -12,15 +12,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from uuid import uuid4
 from zlib import crc32
 
 from bridge.a2a.auth.access import UNIQUE_ID_CHARACTERS, Answer
+from bridge.journal import Entry, Kind
 from bridge.lifecycle.chosen_ids import JOURNAL_ID_LONGEST, as_uuid, chosen_id, is_reserved, journal_id, public_id
 from bridge.lifecycle.envelope import MessageKey, key_hash
+from bridge.lifecycle.public_ids import namings, public_in
 from bridge.lifecycle.states import FINAL, State
 from sidecar.base.errors import StoreError, StoreUnavailable
-from sidecar.base.ports import TaskCatalog
+from sidecar.base.ports import EntryReader, TaskCatalog
 from sidecar.base.records import Caller, Json, KeyRow
 from sidecar.base.util.caches import BoundedDict
 from sidecar.runtime.environment import Environment
@@ -32,6 +35,8 @@ NAMED = "named "
 """Begins the intent of a named row. The caller's digest, a space and the id follow."""
 _CHOSEN = "chosen"
 _TIE_BITS = 10
+_NAMED_GENERATION = 1 << 32  # above those of the id's other rows
+_PAGE = 8
 
 
 def id_key(task: str) -> str:
@@ -67,10 +72,21 @@ def rows_of_dispatch(dispatched: Json) -> list[KeyRow]:
     return [KeyRow(id_key(chosen), number + 1, journal, _CHOSEN, True)]
 
 
-def row_of_name(public: str, journal: str, caller: Caller, at_ms: int) -> KeyRow:
-    """Returns the row that leads to a journal from the id that its agent has given the task."""
-    intent = f"{NAMED}{caller_digest(caller)} {public}"
-    return KeyRow(id_key(public), generation_at(at_ms, journal), journal, intent, True)
+def row_of_name(public: str, journal: str, digest: str) -> KeyRow:
+    """Returns the row that leads to a journal from the id that its agent has given the task of a caller."""
+    generation = _NAMED_GENERATION | crc32(journal.encode())
+    return KeyRow(id_key(public), generation, journal, f"{NAMED}{digest} {public}", True)
+
+
+def rows_of_entries(journal: str, entries: Sequence[Entry]) -> tuple[KeyRow, ...]:
+    """Returns the named row if these entries establish it, for a replica that copies them."""
+    first = (body for body in namings(entries) if "named_for" in body)
+    return tuple(row_of_name(body["public"], journal, body["named_for"]) for body in first)
+
+
+def names_of(rows: Sequence[KeyRow]) -> dict[str, str]:
+    """Returns the public ids in the named rows, by journal."""
+    return {row.task_id: row.intent.split(" ", 2)[2] for row in rows if row.intent.startswith(NAMED)}
 
 
 def caller_digest(caller: Caller) -> str:
@@ -103,6 +119,27 @@ async def journal_of(store: TaskCatalog, task: str) -> str:
     if (named := _named(rows, task)) is not None:
         return named.task_id
     return journal_id(task, last) if last >= 0 and await store.view(task) is None else task
+
+
+async def journals_of(store: TaskCatalog, task: str) -> list[str]:
+    """Returns every journal of a public id, oldest first: also those of messages to the ended task."""
+    rows = await store.keys(id_key(task))
+    first = named.task_id if (named := _named(rows, task)) else journal_id(task)
+    found = [first]
+    while await store.handoff_row(later := journal_id(task, len(found))) is not None:
+        found.append(later)
+    return found
+
+
+async def public_of(store: EntryReader, journal: str) -> str:
+    """Returns the id by which clients know a journal's task, or the journal's if the store cannot tell."""
+    after = 0
+    with suppress(StoreError):
+        while page := await store.entries(journal, after, max(after, _PAGE)):
+            if any(namings(page)) or any(entry.kind is Kind.EVENT for entry in page):
+                return public_in(journal, page)
+            after = page[-1].seq
+    return public_id(journal)
 
 
 async def was_named_for(store: TaskCatalog, task: str, caller: Caller) -> bool:

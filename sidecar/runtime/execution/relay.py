@@ -62,10 +62,11 @@ from bridge.review import open_question
 from bridge.run import inputs as on
 from sidecar.base.config import Config
 from sidecar.base.records import Json, KeyRow
+from sidecar.base.telemetry.context import PUBLIC_IDS
 from sidecar.base.util.command_line import visible
 from sidecar.runtime.agent_state.contexts import reply_row
 from sidecar.runtime.agent_state.local_agent import AgentProcess
-from sidecar.runtime.agent_state.task_ids import row_of_name, rows_of_run
+from sidecar.runtime.agent_state.task_ids import caller_digest, row_of_name, rows_of_run
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import OwnedJournal
 from sidecar.runtime.journals.views import ViewBuilder
@@ -170,15 +171,16 @@ class Relay:
     @property
     def may_name_task(self) -> bool:
         """Whether the agent's id can still become the public one, because nobody has been given another."""
-        handoff = self.journal.handoff
-        is_known = handoff.fork or handoff.place or chosen_id(handoff.dispatched)
+        handoff, first = self.journal.handoff, self.journal.handoff.dispatched
+        is_known = handoff.fork or handoff.place or chosen_id(first) or "keeps_id" in first
         return self.ids.public_task == handoff.task_id and not (self.run.shown.begun or is_known)
 
     def name_task(self, public: str) -> None:
         """Makes the agent's id the public one. The next entries say so."""
         self.ids.public_task, self._is_naming = public, True
         self.run.set_ids(public, self.ids.public_context)
-        self._keys.append(row_of_name(public, self.journal.task_id, self.viewer.caller, self._clock.wall_ms()))
+        PUBLIC_IDS[self.journal.task_id] = public
+        self._keys.append(row_of_name(public, self.journal.task_id, caller_digest(self.viewer.caller)))
 
     def take_context(self, context: str) -> None:
         """Makes the agent's context the public one, although the client has named another."""
@@ -569,6 +571,8 @@ class Relay:
         body = {"endpoint": self._endpoint, "task": task, "context": context, "fresh": fresh}
         if self.ids.public_task != public_id(self.journal.task_id):
             body["public"] = self.ids.public_task
+            if not self.journal.handoff.named:
+                body["named_for"] = caller_digest(self.viewer.caller)
         if self.run.shown.from_turn:
             body["from_turn"] = True
         if self.journal.handoff.forwards or self.run.shown.stages:

@@ -28,6 +28,7 @@ from sidecar.base.errors import StoreError, StoreRewound, StoreUnavailable
 from sidecar.base.ports import EntryReader, JournalStore, Voter
 from sidecar.base.records import KeyRow, TaskView
 from sidecar.base.resources.limits import FAILOVER_S
+from sidecar.base.telemetry.context import PUBLIC_IDS
 from sidecar.base.util.background import backoff, spawn
 from sidecar.runtime.concurrency import ClientWrites
 from sidecar.runtime.environment import Environment
@@ -107,6 +108,8 @@ class OwnedJournal:
         self.committed = handoff.tip.seq
         self._offering: asyncio.Task[None] | None = None
         self._progress: asyncio.Future[None] | None = None
+        if handoff.named:
+            PUBLIC_IDS[handoff.task_id] = handoff.named
 
     @property
     def task_id(self) -> str:

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import replace
+from functools import reduce
 from pathlib import Path
 from uuid import uuid4
 
@@ -15,18 +17,20 @@ from bridge.consensus.tombstone import Tombstone
 from bridge.errors import Unsettled
 from bridge.forks.copies import FORK
 from bridge.journal import TERMINAL, Entry, Kind, tip_of
-from bridge.lifecycle.chosen_ids import chosen_id
-from bridge.lifecycle.deadletter import settled_by
+from bridge.lifecycle.chosen_ids import chosen_id, public_id
+from bridge.lifecycle.deadletter import dead_letter_info, settled_by
 from bridge.lifecycle.erasure import erasure_body
 from bridge.lifecycle.handoff import Handoff
+from bridge.lifecycle.public_ids import journals_in, with_public_ids
 from bridge.lifecycle.states import FINAL, State
 from bridge.review import resolution
 from bridge.run.transitions import doubts_only_output
 from bridge.workspace.history import is_files
 from bridge.workspace.tree import escaped
-from sidecar.base.errors import OrderRefused, StoreUnavailable
-from sidecar.base.ports import EntryReader, TaskService
+from sidecar.base.errors import OrderRefused, SidecarError, StoreUnavailable
+from sidecar.base.ports import TaskCatalog, TaskService
 from sidecar.base.records import Json, SendCall, TaskOrder
+from sidecar.runtime.agent_state.task_ids import journal_of, journals_of, public_of
 from sidecar.runtime.execution.calls import StoredHeaders
 from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.journals.journal import entries_of
@@ -58,7 +62,7 @@ class OrderExecutor:
     """
 
     def __init__(  # noqa: PLR0913, PLR0917
-        self, peers: PeerDirectory, store: EntryReader, credentials: ClientCredentials, ownership: OwnerRegistry,
+        self, peers: PeerDirectory, store: TaskCatalog, credentials: ClientCredentials, ownership: OwnerRegistry,
         tasks: TaskService, request_sweep: Callable[[], None], erase: Callable[[Tombstone],
         Awaitable[Sequence[str]]], forks: Forks, state_directory: Path,
     ) -> None:  # fmt: skip
@@ -73,6 +77,29 @@ class OrderExecutor:
             OrderRefused: the order is not possible; nothing was changed.
             StoreError: the outcome is unknown.
         """
+        public = await public_of(self._store, order.task)
+        try:
+            answers = [
+                await self._carry_out(order._replace(task=each)) for each in await self._targets(order, public)
+            ]
+        except SidecarError as error:
+            names = {each: await public_of(self._store, each) for each in journals_in(str(error))}
+            error.message, error.hint = with_public_ids(error.message, names), with_public_ids(error.hint, names)
+            raise
+        return reduce(_merged, answers) | {"task": public}
+
+    async def _targets(self, order: TaskOrder, public: str) -> list[str]:
+        """Returns the journals that an order is for. A task has several after messages that followed its end."""
+        if order.action == "erase":
+            return (await journals_of(self._store, public))[::-1]  # only the newest may be open
+        if order.action in ("retry", "discard"):
+            for journal in await journals_of(self._store, public):
+                entries = await self._ownership.journal(journal)
+                if dead_letter_info(entries) and settled_by(entries) is None:
+                    return [journal]
+        return [await journal_of(self._store, order.task)]
+
+    async def _carry_out(self, order: TaskOrder) -> Json:
         if order.action == FORK:
             forked = await self._forks.carry_out(order)
             self._request_sweep()
@@ -98,8 +125,11 @@ class OrderExecutor:
                 hint = f"end it first: dhp-sidecar cancel {task[:8]}"
                 raise OrderRefused("not_ended", f"task {task} has not ended (state: {handoff.state})", hint)
             copies = [*await self._forks.of(handoff.dispatched), *filter(None, [handoff.fork.get("task")])]
+            copies = [await public_of(self._store, each) for each in copies]
             # Record the operator's name in the journal before anything is erased.
-            await self._done(handoff, {"action": "settle", "by": order.by, "resolution": erasure_body(order.by)})
+            await self._done(
+                handoff, {"action": "settle", "by": order.by, "resolution": erasure_body(order.by, handoff.named)}
+            )
             tip = tip_of(task, (await self._ownership.journal(task))[-1:])
         elif row is not None and row.voter.purged:
             tip = row.voter.tip  # erase again, for hosts that were down
@@ -193,13 +223,10 @@ class OrderExecutor:
             StoredHeaders(self._credentials, handoff).headers(),
         )
         extensions = tuple(dispatched.get("extensions") or ())
-        sent = await self._tasks.send(
-            SendCall(
-                {**params, "message": retry}, caller, extensions, client_headers, protocol=protocol, journal=""
-            )
-        )
+        call = SendCall({**params, "message": retry}, caller, extensions, client_headers, protocol=protocol)
+        sent = await self._tasks.send(replace(call, journal="", keeps_id=True))
         await self._tasks.answered(sent)  # no client is waiting for the response
-        return {"retried": sent.task_id, "recorded": False, "files": False}
+        return {"retried": public_id(sent.task_id), "recorded": False, "files": False}
 
     async def _done(self, handoff: Handoff, message: Json) -> Json:
         """Gives the order to the owner, local or remote, and waits until its result is in the journal."""
@@ -222,6 +249,12 @@ class OrderExecutor:
 
     async def _since(self, handoff: Handoff) -> Sequence[Entry]:
         return [each async for each in entries_of(self._store, handoff.task_id, handoff.tip.seq)]
+
+
+def _merged(first: Json, second: Json) -> Json:
+    """Joins the answers about two journals of one task."""
+    lists = (name for name, value in second.items() if isinstance(value, list))
+    return first | {name: [*dict.fromkeys(first.get(name, []) + second[name])] for name in lists}
 
 
 _TASKS = "list tasks with dhp-sidecar tasks"

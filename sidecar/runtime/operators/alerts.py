@@ -23,9 +23,10 @@ from sidecar.base.errors import StoreError
 from sidecar.base.failpoints import reach
 from sidecar.base.ports import DeliveryResult, EntryReader, Gauge, KeyValue, StoppedTasks
 from sidecar.base.records import StoppedTask
-from sidecar.base.telemetry.context import PLAIN, LogThrottle
+from sidecar.base.telemetry.context import PLAIN, PUBLIC_IDS, LogThrottle
 from sidecar.base.util.background import backoff
 from sidecar.base.util.command_line import counted, visible
+from sidecar.runtime.agent_state.task_ids import public_of
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 
@@ -111,6 +112,7 @@ class ReviewMonitor:
                 if (entry := await _entry(self._store, each)) is not None:
                     reason = str(parse_entry(entry, ReviewBody).get("reason"))
             template = "task %s: still needs review: %s; see dhp-sidecar review show %s"
+            PUBLIC_IDS[each.task] = await public_of(self._store, each.task)
             extra = {"task": each.task, "fence": 0}
             log.warning(template, each.task, visible(reason), each.task[:8], extra=extra)
         if len(found) > NAMED_MAX:
@@ -194,7 +196,7 @@ class Notifier:
                 if stopped is None or entry is None:
                     skipped.add(id_)
                     continue
-                if problem := await self._send(id_, stopped.task, entry):
+                if problem := await self._send(id_, await public_of(self._store, stopped.task), entry):
                     if not self._retry_after_s:
                         await self._store.put_value(f"notifier {self._chat}", "")
                     return problem

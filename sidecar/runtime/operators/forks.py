@@ -267,7 +267,7 @@ class Forks:
         if not beginning_known(handoff.dispatched):
             raise OrderRefused("no_message", f"the message that began task {task} is not known")
         if handoff.calls is not None and handoff.calls.is_copying:  # it lacks some of the original's effects
-            hint = f"fork or retry its original again: task {handoff.fork['task'][:8]}"
+            hint = f"fork or retry its original again: task {handoff.fork['task']}"
             raise OrderRefused("cut_short", f"task {task} is a fork that was cut short while it was copied", hint)
         if self._env.config.observes:
             raise OrderRefused("observing", "a sidecar in observe mode runs no task by itself")

@@ -168,6 +168,8 @@ class Intake:
         }
         if call.unary:
             fields["unary"] = True
+        if call.keeps_id:
+            fields["keeps_id"] = True
         if route := call.headers.get(ROUTE):
             fields["route"] = route
         if parent := Parent.of(call.headers):

@@ -36,8 +36,8 @@ _CHOSEN = f"{{}} AND tip_seq > 0 AND NOT purged AND state = ANY({texts('states')
 _SCAN = f"""
 SELECT {_COLUMNS} FROM {_TASKS} WHERE {_CHOSEN}
 AND (:text = '' OR starts_with(h.task, :prefix) OR h.task = :text OR context_id = :text OR EXISTS (
-    SELECT FROM {SCHEMA}.entries WHERE handoff = h.id AND kind IN ('dispatched', 'input')
-    AND position(:message IN body) > 0 OFFSET 0))
+    SELECT FROM {SCHEMA}.entries WHERE handoff = h.id AND kind IN ('dispatched', 'input', 'bound')
+    AND (position(:message IN body) > 0 OR (kind = 'bound' AND position(:public IN body) > 0)) OFFSET 0))
 ORDER BY {{}} DESC LIMIT :most
 """
 _SEARCH = f"""
@@ -50,7 +50,7 @@ WHERE {_CHOSEN} AND position(:word IN lower(encode(head, 'escape') COLLATE "C"))
 _SEALED = f"""
 SELECT {_COLUMNS}, seq, kind, body FROM {_TASKS}, LATERAL (
     SELECT seq, kind, body FROM {SCHEMA}.entries WHERE handoff = h.id AND (handoff, seq) > (:number, :seq)
-    AND {HOLDS_MESSAGE} AND position('"messageId"' IN substr(body, 1, 64)) > 0 OFFSET 0) e
+    AND (kind = 'bound' OR {HOLDS_MESSAGE} AND position('"messageId"' IN substr(body, 1, 64)) > 0) OFFSET 0) e
 WHERE {_CHOSEN} AND id >= :number ORDER BY id, seq LIMIT 100
 """
 _RANGE, _OPEN = (
@@ -98,6 +98,7 @@ class PostgresOverview:
             for *task, seq, kind, stored in page:
                 body = opened(stored)
                 has_id = kind in (Kind.DISPATCHED, Kind.INPUT) and values["message"] in body
+                has_id |= kind == Kind.BOUND and values["public"] in body
                 found += with_text(scan.text, [task] * has_id, [(*task, body)])
                 values |= {"number": task[0], "seq": seq}
         return found

@@ -67,6 +67,7 @@ _KEYS = Statement(
     .order_by(keys.c.generation.desc())
     .limit(bindparam("limit"))
 )
+_NAMED_KEYS = Statement(select(keys).where(text("starts_with(intent, 'named ')")))
 _INBOX = Statement(select(*inbox.c["id", "task", "kind", "body"]).where(inbox.c.task == bindparam("task")))
 _INBOX_WAITING = Statement(select(inbox.c.task).distinct().order_by(inbox.c.task))
 
@@ -208,6 +209,9 @@ class Reads:
 
     def inbox_waiting(self) -> list[str]:
         return [task for (task,) in self._run(_INBOX_WAITING)]
+
+    def named_keys(self) -> list[KeyRow]:
+        return [KeyRow(*row) for row in self._run(_NAMED_KEYS)]
 
     def task_ids(self, after: str = "", limit: int = 1000, *, with_receivers: bool = False) -> list[str]:
         return [task for (task,) in self._run(_TASK_IDS, after=after, limit=limit, with_receivers=with_receivers)]

@@ -60,7 +60,7 @@ class PostgresInspector:
         self.handoffs_at_work = threaded(self._reads.handoffs_at_work)
         self.keys = self.all_keys = threaded(self._reads.keys)
         self.list_tasks = threaded(self._reads.list_tasks)
-        self.task_ids = threaded(self._reads.task_ids)
+        self.task_ids, self.named_keys = threaded(self._reads.task_ids), threaded(self._reads.named_keys)
         self.callers = threaded(self._reads.callers)
         self.ended_work = threaded(self._reads.ended_work)
         self.get_value = threaded(self._maintenance.get_value)

@@ -46,8 +46,8 @@ WHERE {} AND committed > 0 AND purged = 0 AND handoffs.state IN (SELECT value FR
 _SCAN = f"""
 SELECT json_group_array(json_array({_COLUMNS})) FROM (SELECT * FROM ({_TASKS}) handoffs
 WHERE :text = '' OR instr(task, :prefix) = 1 OR task = :text OR context_id = :text OR EXISTS (
-    SELECT 1 FROM entries WHERE {_JOURNAL} AND kind IN ('dispatched', 'input')
-    AND instr({opened("body")}, :message))
+    SELECT 1 FROM entries WHERE {_JOURNAL} AND kind IN ('dispatched', 'input', 'bound')
+    AND instr({opened("body")}, iif(kind = 'bound', :public, :message)))
 ORDER BY {{}} DESC LIMIT :most)
 """
 _SEARCH = f"""

@@ -72,6 +72,7 @@ _KEYS = """
 SELECT key_hash, generation, task, intent, answered FROM keys WHERE key_hash = :key_hash
 ORDER BY generation DESC LIMIT :limit
 """
+_NAMED_KEYS = "SELECT key_hash, generation, task, intent, answered FROM keys WHERE intent GLOB 'named *'"
 _ONE_VIEW = """
 SELECT t.task, t.tenant, t.principal, t.context_id, t.state, t.task_state, t.status_at, t.listed, f.body
 FROM handoffs h JOIN tasks t ON t.handoff = h.id LEFT JOIN finished f ON f.handoff = h.id WHERE h.task = :task
@@ -238,6 +239,9 @@ class Reads:
         if len(rows) == KEYS_MAX and not key_from_row(rows[0]).intent:
             rows = await self._rows(_KEYS, key_hash=key_hash, limit=REPLY_KEYS_MAX)
         return [*map(key_from_row, reversed(rows))]
+
+    async def named_keys(self) -> list[KeyRow]:
+        return [*map(key_from_row, await self._rows(_NAMED_KEYS))]
 
     async def inbox_take(self, task: str) -> list[InboxRow]:
         rows = await self._rows(INBOX_OF_ONE, task=task)

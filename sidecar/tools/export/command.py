@@ -12,8 +12,9 @@ from bridge.calls.stored.ledger import CallPhase, step_of
 from bridge.entries import DispatchedBody, parse_entry
 from bridge.errors import BridgeError
 from bridge.forks.secrets import StandIns
-from bridge.journal import Entry, Kind, to_line
+from bridge.journal import Entry, Kind
 from bridge.lifecycle.erasure import is_erased
+from bridge.lifecycle.public_ids import public_in, short_id
 from sidecar import hook
 from sidecar.base.config import Config
 from sidecar.base.config.keys import KeyRing, names_ring
@@ -21,7 +22,16 @@ from sidecar.base.config.secret_files import KeyFile
 from sidecar.base.errors import ConfigError, ExportHasSecrets, SecretUnreadable
 from sidecar.base.records import Json
 from sidecar.base.util.command_line import visible
-from sidecar.ops.inspect import OK, CommandOutput, JournalReader, Unreadable, export, read_journal, resolve
+from sidecar.ops.inspect import (
+    OK,
+    CommandOutput,
+    JournalReader,
+    Unreadable,
+    export,
+    lines_of,
+    read_journal,
+    resolve,
+)
 from sidecar.ops.readonly import open_journals
 from sidecar.ops.verify import verify
 from sidecar.relay.push.vault import Vault
@@ -54,7 +64,7 @@ def run(
         journals = {task: read_journal(reader, task)}
         if is_erased(journals[task]):
             return export(reader, screen, task)
-        original = journals[task]
+        original, public = journals[task], public_in(task, journals[task])
         try:
             journals, background = with_earlier(reader, task) if for_test else (journals, set())
             _check(journals if is_rewritten else {})  # new hashes would hide a damage
@@ -68,19 +78,19 @@ def run(
                 journals[name] = marked(name, journals[name], config, more, is_background=name in background)
             _check(journals if is_rewritten else {})
         except _DAMAGED as error:
-            text = f"task {task} cannot be searched for secrets ({type(error).__name__})"
+            text = f"task {public} cannot be searched for secrets ({type(error).__name__})"
             if is_rewritten or not include_secrets:
-                hint = f"check it with dhp-sidecar verify {task}; --include-secrets alone exports it as it is"
+                hint = f"check it with dhp-sidecar verify {public}; --include-secrets alone exports it as it is"
                 raise Unreadable(text, hint) from None
-            screen.records(to_line(task, entry) for entry in original)
+            screen.records(lines_of(task, original))
             _warn(f"warning: {text}")
             return OK
     _list_secrets(redaction, redact=redact)
     if redaction.has_clear and not (redact or include_secrets or _is_of_earlier_release(original)):
         hint = "give --redact for a file without them that test accepts, or --include-secrets"
-        raise ExportHasSecrets(f"task {task} was not exported, because it has secrets", hint)
+        raise ExportHasSecrets(f"task {public} was not exported, because it has secrets", hint)
     for name, entries in journals.items():
-        screen.records(to_line(name, entry, redacted=is_rewritten) for entry in entries)
+        screen.records(lines_of(name, entries, redacted=is_rewritten))
     _warn_of_key(config, (each for entries in journals.values() for each in entries), is_redacted=redact)
     return OK
 
@@ -135,8 +145,9 @@ def _redacted(
     redacted: Journals = {name: each.entries() for name, each in redactions.items() if secrets.kinds or unseal}
     own = redactions.pop(task)
     for name, each in redactions.items():
-        own.found |= {f"{place} in task {name[:8]}": kinds for place, kinds in each.found.items()}
-        own.caveats |= {f"in task {name[:8]}, {caveat}": None for caveat in each.caveats}
+        short = short_id(public_in(name, journals[name]))
+        own.found |= {f"{place} in task {short}": kinds for place, kinds in each.found.items()}
+        own.caveats |= {f"in task {short}, {caveat}": None for caveat in each.caveats}
         own.has_own |= each.has_own
         own.has_clear |= each.has_clear
     return own, redacted

@@ -382,7 +382,7 @@ def _process_state(sandbox: Sandbox, log: Path) -> Iterator[None]:
 def report(screen: CommandOutput, file: str, trial: Trial, log: Sequence[str], containment: Containment) -> None:
     """Prints a file's outcomes."""
     for case in trial.cases:
-        name = f"{visible(file, LINE_MAX)}  task {case.handoff.task_id}"
+        name = f"{visible(file, LINE_MAX)}  task {case.handoff.public}"
         if case.difference is None:
             screen.line(f"not run  {name}")
         elif not case.difference:

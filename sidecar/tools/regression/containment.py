@@ -103,14 +103,14 @@ class Containment:
             return
         for case in cases:
             if not self.has_namespace and "hooked" not in (case.handoff.bound or {}):
-                text = f"task {case.handoff.task_id} was not observed, and this system allows no network namespace"
+                text = f"task {case.handoff.public} was not observed, and this system allows no network namespace"
                 raise ConfigError(
                     f"{text}, so the test could reach the real world", "--uncontained runs it anyway"
                 )
             for verb, name in _uses(case):
                 if not self._contains(verb, name, case, config):
                     text = (
-                        f"task {case.handoff.task_id} {verb} {name}, which the test can neither replay nor contain"
+                        f"task {case.handoff.public} {verb} {name}, which the test can neither replay nor contain"
                     )
                     is_named = name.startswith(("/", DRIVER)) or _address(name)
                     flag = f"--allow {quoted(name)}" if is_named else "--uncontained"
@@ -131,7 +131,7 @@ class Containment:
             for path in (each for each in exposed if not is_declared(each, self.allowed)):
                 if any(path.encode() in each for each in (*messages, *answers)):
                     text = (
-                        f"task {case.handoff.task_id} names the directory {path}, which the test cannot hide here"
+                        f"task {case.handoff.public} names the directory {path}, which the test cannot hide here"
                     )
                     raise ConfigError(
                         text, f"if the agent's tools may really change it, give --allow {quoted(path)}"

@@ -159,7 +159,7 @@ class KillTrial(Trial):
         assert isinstance(link, LaunchedLink)
         link.before_message = lambda: None
         if self.point == (len(self.asked), Moment.BETWEEN_TURNS, 0):
-            self.cost.step = f"the pause before task {case.handoff.task_id[:8]}"
+            self.cost.step = f"the pause before task {case.handoff.public[:8]}"
             await self._find_agent(case, sidecar)
             await _restart(link)
         try:

@@ -92,6 +92,9 @@ class MemoryReader:
     def find(self, prefix: str) -> list[str]:
         return sorted(task for task in self.journals if task.startswith(prefix))
 
+    find_public = find
+    journal_of = public_of = listed_as = staticmethod(str)  # no agent has named these tasks
+
     def push_tasks(self) -> list[str]:
         return list(self.journals)
 

@@ -17,7 +17,7 @@ def test_a_native_driver_can_be_allowed_without_giving_up_the_namespace(monkeypa
     monkeypatch.setattr(barrier, "has_landlock", lambda: True)
     calls, config = CallLedger(unrecorded={"the driver @libsql"}), load({}, {}, ["agent"])
     handoff = SimpleNamespace(
-        task_id="t", bound={"hooked": True}, calls=calls, coverage=SimpleNamespace(further={})
+        public="t", bound={"hooked": True}, calls=calls, coverage=SimpleNamespace(further={})
     )
     cases = [SimpleNamespace(handoff=handoff, original=SimpleNamespace(calls={}))]
     with pytest.raises(ConfigError) as refusal:

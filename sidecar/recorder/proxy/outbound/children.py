@@ -129,7 +129,7 @@ class ChildCall:
         self._shared, self._journal, self._handoff = shared, journal, journal.run.journal.handoff
         self._call, self._message, self.request, self._send = call, call.child, request, send
         self._depth = depth_of(self._handoff.dispatched) + 1
-        self._parent, self._address = Parent(journal.run.task, 0), ""
+        self._parent, self._address = Parent(journal.run.task, 0, public=self._handoff.named), ""
         self._progress, self._polls = Progress(), False
         self._first: Json | None = None  # the URL and headers that began the child, if they differ in credentials
         self.group = ""
