@@ -125,20 +125,20 @@ class Acceptance:
             self.record(answered.OpenToAll())
         elif anonymous.answer is Answer.REFUSED:
             self._agent.protected_until = self._env.clock.monotonic() + PROTECTED_S
-        elif anonymous.answer is Answer.MISSING and _replies_match(
-            anonymous, await self._get(agent_task, headers)
-        ):
+        elif anonymous.answer is Answer.MISSING:
             self._background.start(self._probe_after_turn(agent_task, headers))
 
     async def _probe_after_turn(self, agent_task: str, headers: Mapping[str, str]) -> None:
-        """Probes an agent that does not show the task to any caller yet: it stores tasks late, or never."""
+        """Finds out whether the agent hides the task, or stores it late or never. That needs the credentials."""
         journal, refused_at = self._journal, self._agent.link.refused_at
         attempt = journal.handoff.attempts
         while journal.handoff.state is State.RUNNING:
             if not await journal.written(journal.committed + 1):
                 return
         if journal.handoff.state in (State.COMPLETED, State.SUSPENDED):
-            anonymous, own = await self._get(agent_task, {}), await self._get(agent_task, headers)
+            anonymous = own = await self._get(agent_task, {})
+            if anonymous.answer is Answer.MISSING:
+                own = await self._get(agent_task, headers)
             same_agent = (self._agent.link.refused_at, journal.handoff.attempts) == (refused_at, attempt)
             if (
                 same_agent

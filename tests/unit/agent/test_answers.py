@@ -17,9 +17,9 @@ EVENT = b'{"jsonrpc":"2.0","id":1,"result":{"task":{"id":"t"}}}'
         (b'{"result":{"task"', EndKind.MALFORMED),
     ],
 )
-def test_events_before_a_bad_answer_are_kept(payload: bytes, kind: EndKind) -> None:
-    events, end = parse_events([EVENT, payload, EVENT])
-    assert events == [{"task": {"id": "t"}}]
+def test_an_error_or_a_broken_object_has_no_events(payload: bytes, kind: EndKind) -> None:
+    events, end = parse_events(payload)
+    assert not events
     assert end is not None
     assert end.kind is kind
 
@@ -28,12 +28,12 @@ def test_events_before_a_bad_answer_are_kept(payload: bytes, kind: EndKind) -> N
     "payload", [b'{"jsonrpc":"2.0","id":1}', b'{"result":[1]}', b'{"result":{"x":{}}}', b"[]", b"null", b"[DONE]"]
 )
 def test_a_frame_that_is_not_a2a_is_skipped(payload: bytes) -> None:
-    assert parse_events([EVENT, payload, EVENT]) == ([{"task": {"id": "t"}}] * 2, None)
+    assert parse_events(payload) == ([], None)
 
 
 def test_a_frame_may_begin_with_a_record_separator() -> None:
-    events, end = parse_events([b"\x1e" + EVENT, b'\x1e{"result":{"task"'])
-    assert events == [{"task": {"id": "t"}}]
+    assert parse_events(b"\x1e" + EVENT) == ([{"task": {"id": "t"}}], None)
+    _, end = parse_events(b'\x1e{"result":{"task"')
     assert end is not None
     assert end.kind is EndKind.MALFORMED
 
@@ -47,5 +47,5 @@ def test_json_that_pythons_parser_accepts_is_read() -> None:
 
 def test_numbers_arrive_exactly() -> None:
     number = 2**70 + 1
-    events, _ = parse_events([b'{"result":{"task":{"id":"t","metadata":{"n":%d,"m":9007199254740993}}}}' % number])
+    events, _ = parse_events(b'{"result":{"task":{"id":"t","metadata":{"n":%d,"m":9007199254740993}}}}' % number)
     assert events[0]["task"]["metadata"] == {"n": number, "m": 9007199254740993}

@@ -19,9 +19,13 @@ def parser_for(limit: int) -> BodyParser:
     return BodyParser(SizeLimits(limit, limit))
 
 
+def texts(pieces):
+    return [text for text, _ in pieces if text]
+
+
 def parse(*chunks: bytes, limit: int = LIMIT) -> list[bytes]:
     parser = parser_for(limit)
-    return [event for chunk in chunks for event in parser.feed(chunk)]
+    return [event for chunk in chunks for event in texts(parser.feed(chunk))]
 
 
 def stream(end: bytes) -> bytes:
@@ -53,7 +57,7 @@ def test_a_byte_order_mark_counts_only_at_the_very_start() -> None:
 
 def test_an_endless_line_is_bounded_and_events_before_it_are_returned() -> None:
     parser = parser_for(10_000)
-    assert parser.feed(b"data: 1\n\ndata: ") == [b"1"]
+    assert texts(parser.feed(b"data: 1\n\ndata: ")) == [b"1"]
     fed = 0
     while not parser.excess:
         assert parser.feed(b"x" * 1000) == []
@@ -84,7 +88,7 @@ def test_an_endless_event_of_short_lines_is_bounded() -> None:
 def test_an_event_truncated_by_the_end_of_the_stream(cut_off: bytes, left: bytes) -> None:
     parser = parser_for(LIMIT)
     parser.feed(cut_off)
-    assert parser.finish() == left
+    assert b"".join(texts(parser.finish())) == left
 
 
 def test_a_long_line_in_small_chunks_costs_linear_time() -> None:
@@ -95,7 +99,7 @@ def test_a_long_line_in_small_chunks_costs_linear_time() -> None:
         parser.feed(b"data: ")
         for _ in range(size // 100):
             parser.feed(chunk)
-        assert len(parser.feed(b"\n\n")[0]) == size
+        assert len(texts(parser.feed(b"\n\n"))[0]) == size
         return time.process_time() - begun
 
     small = min(cpu(500_000) for _ in range(3))
@@ -104,7 +108,7 @@ def test_a_long_line_in_small_chunks_costs_linear_time() -> None:
 
 def test_a_json_sequence_is_split_into_its_texts() -> None:
     parser = BodyParser(SizeLimits(LIMIT, LIMIT))
-    frames = [frame for byte in b'\x1e{"n":1}\n\x1e{"n":2}\n' for frame in parser.feed(bytes([byte]))]
+    frames = [frame for byte in b'\x1e{"n":1}\n\x1e{"n":2}\n' for frame in texts(parser.feed(bytes([byte])))]
     assert frames == [b'{"n":1}', b'{"n":2}']
 
 

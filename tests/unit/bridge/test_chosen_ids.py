@@ -6,7 +6,7 @@ import pytest
 
 from bridge.errors import BrokenChain
 from bridge.lifecycle.chosen_ids import as_uuid, chosen_id, journal_id, public_id
-from bridge.lifecycle.envelope import handoff_id, intent_of_adopted, intent_of_message, verify_envelope
+from bridge.lifecycle.envelope import handoff_id, intent_of_message, verify_envelope
 
 UUID = "3f2b8c1e-9d4a-4f6b-8a7c-0e1d2c3b4a59"
 ODD = ["../a", "..", "a\0", "ü", "a\n", "-x", "_a.try1", "%41", "a:41~", "members", UUID.replace("-4f6b", "-8f6b")]
@@ -33,4 +33,4 @@ def test_an_envelope_has_the_id_that_its_message_chose():
     verify_envelope(dispatched | {"task": journal_id("a/b", 2)})
     with pytest.raises(BrokenChain):
         verify_envelope(dispatched | {"task": "other"})
-    assert not chosen_id({"intent": intent_of_adopted("t", {"messageId": "m"})})
+    assert not chosen_id({"intent": {"kind": "a2a.adopted", "inputs": {"message": {"taskId": "t"}}}})

@@ -81,16 +81,16 @@ async def hello(task: FakeTask, call: SendCall) -> None:
 class NoReceivers:
     """Implements ``ports.PushConfigs`` for an agent whose card offers no push notifications."""
 
-    async def put(self, params: Json, caller: Caller, headers: Mapping[str, str], protocol: str) -> Json:
+    async def put(self, params: Json, caller: Caller, protocol: str) -> Json:
         raise not_offered()
 
-    async def get(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
+    async def get(self, params: Json, caller: Caller) -> Json:
         raise not_offered()
 
-    async def page(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> Json:
+    async def page(self, params: Json, caller: Caller) -> Json:
         raise not_offered()
 
-    async def delete(self, params: Json, caller: Caller, headers: Mapping[str, str]) -> None:
+    async def delete(self, params: Json, caller: Caller) -> None:
         raise not_offered()
 
 
@@ -110,8 +110,7 @@ class FakeTasks:
         self.send_delay_s = 0.0
         self.followers = 0
         self.may_bypass = False
-        self.at_agent: dict[str, FakeTask] = {}
-        self.asked_for: list[tuple[str, Json]] = []
+        self.run_ids = {}
         self.stale = False
         self.held = NO_HOLDER
         self.runs: set[asyncio.Task[None]] = set()
@@ -126,26 +125,27 @@ class FakeTasks:
             with suppress(asyncio.CancelledError):
                 await run
 
-    async def passes(self, task_id: str | None) -> bool:
-        return task_id not in self.tasks
+    async def bypassing(self, caller: Caller, headers: Mapping[str, str]) -> None:
+        return None
 
-    def bypassing(self, caller: Caller, headers: Mapping[str, str]) -> FakeTasks:
-        return self
+    async def forward_get(self, *_):
+        return False
+
+    forward_list = forward_cancel = names_foreign_task = forward_get
+
+    async def takes_cursor(self, task_id):
+        return True
 
     async def authorize(self, task_id: str, caller: Caller, headers: Mapping[str, str], use: object) -> Caller:
         return caller
 
-    async def resolve(self, task_id, caller):
+    async def locate(self, task_id, caller):
         return task_id
 
     async def moved_to(self, task_id):
         return ""
 
-    async def adopt(self, task_id: str, caller: Caller, headers: Mapping[str, str]) -> bool:
-        self.asked_for.append((task_id, dict(headers)))
-        return task_id in self.at_agent and self.tasks.setdefault(task_id, self.at_agent[task_id]) is not None
-
-    async def send(self, call: SendCall) -> AcceptedMessage:
+    async def send(self, call: SendCall, tap=None) -> AcceptedMessage:
         self.calls.append(call)
         if self.send_delay_s:
             await asyncio.sleep(self.send_delay_s)
@@ -170,6 +170,7 @@ class FakeTasks:
         *,
         since: str = "",
         past_questions: bool = False,
+        tap=None,
     ) -> AsyncIterator[list[Frame]]:
         task = self.tasks[task_id]
         self.followers += 1

@@ -56,12 +56,10 @@ class FakeAgent:
     app: Any = None  # an ASGI application that answers what passes through
 
     source = CardSource()
+    is_ready = True
 
-    async def verify(self, binding, headers):
-        """Its card is right."""
-
-    def supports_binding(self, binding: str) -> bool:
-        return binding != "GRPC"
+    def translates(self, binding: str, version: str) -> bool:
+        return False
 
     async def extended_card(self, headers: Mapping[str, str], tenant: str) -> Json | None:
         raise AssertionError("it understands its clients")

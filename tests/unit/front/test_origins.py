@@ -51,7 +51,7 @@ class Page:
 
     async def answered(self, origin: str, *own: tuple[bytes, bytes]) -> list[Any]:
         """The headers of an answer that has some of its own."""
-        send = with_headers(self.hear, await self.origins.headers_for(request_from(origin), "/a2a"))
+        send = with_headers(self.hear, lambda: self.origins.headers_for(request_from(origin), "/a2a"))
         await send({"type": "http.response.start", "status": 200, "headers": [*own]})
         return list(self.heard[-1]["headers"])
 

@@ -11,7 +11,8 @@ from a2a.client.transports.http_helpers import parse_sse_stream
 
 from sidecar.base.records import Frame
 from sidecar.relay.front.errors import Failure
-from sidecar.relay.front.responses import KEEP_ALIVE, BlockingResponse, EventStream
+from sidecar.relay.front.keepalive import KEEP_ALIVE
+from sidecar.relay.front.responses import BlockingResponse, EventStream
 
 
 class Recorder:

@@ -93,13 +93,13 @@ def tasks_of(there: Elsewhere) -> RuntimeTaskService:
         TaskQueries(env, lease, there, there),
         AccessControl(env, link, there, credentials, there, None),
     )
-    receivers = TaskPushConfigs(env, parts.agent, there, parts.hub, parts.sender, there, reading)
+    receivers = TaskPushConfigs(env, link, there, parts.hub, parts.sender, there, reading)
     intake = Intake(
-        env, lease, link, there, credentials, parts.claimer, there, reading, receivers, access, MagicMock()
+        env, lease, parts.agent, there, credentials, parts.claimer, there, reading, receivers, access, MagicMock()
     )
     return RuntimeTaskService(
         env, lease, parts.peers, there, parts.hub, credentials, ownership=there, bypass=None, reading=reading,
-        receivers=receivers, access=access, intake=intake, adoption=None,
+        receivers=receivers, access=access, intake=intake, forwarder=None, agent=parts.agent, bindings=None,
     )  # fmt: skip
 
 

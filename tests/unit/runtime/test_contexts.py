@@ -45,7 +45,7 @@ class FakeStore:
 
 
 def lookup(shelf: FakeStore) -> ContextLookup:
-    async def related(views: list[TaskView], _: Handoff) -> list[TaskView]:
+    async def related(views: list[TaskView], *_) -> list[TaskView]:
         return [view for view in views if view.task_id != "hidden"]
 
     return ContextLookup(

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from bridge.a2a.cards.card import bypass, public_url_of, rewrite
+from bridge.a2a.cards.card import public_url_of, rewrite
 from bridge.a2a.protocol.interfaces import Interface
 
 Json = dict[str, Any]
@@ -128,35 +128,6 @@ def test_a_signed_card_with_the_right_urls_gains_the_capabilities_unless_its_sig
     complete = gained.card | {"signatures": signatures}
     found = rewrite(complete, PUBLIC, keep_valid_signature=False)
     assert (found.card, found.capabilities_withheld) == (complete, False)
-
-
-@pytest.mark.parametrize("root", ["", "/a2a/rest"])
-def test_addresses_that_bypass_the_sidecar_are_detected(root: str) -> None:
-    agent = card(
-        interface("http://h/rpc"),
-        interface(f"http://h{root}/", "HTTP+JSON", "0.4"),
-        interface("h:2", "GRPC"),
-        interface("http://h/old", version="0.4"),
-        interface("http://h/next", "HTTP+JSON", "2.0"),
-    )
-    pattern = bypass(rewrite(agent, PUBLIC).dropped)
-    for path in (
-        "/message:send",
-        "/v1/message:stream",
-        "/v1/tasks/1:cancel",
-        "/v1/tasks/",
-        "/v1/tasks/1/pushNotificationConfigs/2",
-        "/v1/card",
-    ):
-        assert pattern.fullmatch(root + path)
-    for path in ("/docs", "/docs/tasks", "/taskset", "/rpc", "/v1/docs", "/v2/message:send"):
-        assert not pattern.fullmatch(root + path)
-    assert pattern.fullmatch("/old")
-    assert pattern.fullmatch("/old/")
-    assert not pattern.fullmatch("/older")
-    assert pattern.fullmatch("/next/tasks")
-    assert pattern.fullmatch("/next/acme/tasks")
-    assert not bypass(()).fullmatch("")
 
 
 def test_each_interface_that_is_served_has_its_tenant() -> None:
