@@ -237,7 +237,7 @@ class SendCall:
         protocol: the client's A2A version; the task keeps that of its first message.
         receiver: the webhook to register, as a change of the task's outbox (``bridge.lifecycle.push``).
         unary: the client called SendMessage, not SendStreamingMessage.
-        journal: the id of the journal to continue; None for the message's ``taskId``. With "", it begins a journal.
+        journal: the journal to continue; None for the message's ``taskId``. With "", it begins a journal.
         follows: the journal of the ended task that the message names, if it begins another under that id.
         keeps_id: the sender is told the id of the new journal at once, so the agent does not name the task.
     """

@@ -32,6 +32,7 @@ import httpx
 from a2a.client import Client, create_client
 
 from bridge.journal import Entry
+from bridge.lifecycle.handoff import Handoff
 from sidecar.ops import inspect
 from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import (
@@ -205,6 +206,11 @@ class Stage:
     async def journal(self, task_id: str) -> list[Entry]:
         """Returns a task's committed entries, read from the database file."""
         return await self._read(lambda reader: list(reader.entries(reader.journal_of(task_id))))
+
+    async def handoff(self, task_id: str) -> Handoff:
+        """Returns the state that a task's committed entries fold to."""
+        journal = await self._read(lambda reader: reader.journal_of(task_id))
+        return Handoff.fold(journal, await self._read(lambda reader: list(reader.entries(journal))))
 
     async def kinds(self, task_id: str) -> list[str]:
         """Returns the kinds of a task's journal entries."""

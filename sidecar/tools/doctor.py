@@ -232,7 +232,7 @@ class _Doctor:
             self._report.problem(self._link.reason, "start the agent, or correct scheme, host and port of --agent")
 
     async def _probe(self, route: Route | None = None) -> RunEnd | None:
-        """Asks for a task that does not exist. Returns the failure, unless the agent has understood the request."""
+        """Asks for a task that does not exist. Returns the failure, unless the agent understood the request."""
         task, headers = str(uuid.uuid4()), self._headers | ({ROUTE: str(route)} if route else {})
         try:
             end = await self._link.call("GetTask", {"id": task}, headers)

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from tests.chaos.dying import PATIENCE_S, Cast, plain, tagged
 from tests.integration.support.agent_card import RPC_PATH
 from tests.integration.support.stage import Stage, wait_for
@@ -39,7 +38,7 @@ async def test_nothing_that_an_agent_has_seen_is_without_its_record(tmp_path: Pa
 
 
 async def _first_text(stage: Stage, task_id: str) -> str:
-    handoff = Handoff.fold(task_id, await stage.journal(task_id))
+    handoff = await stage.handoff(task_id)
     text: str = handoff.dispatched["intent"]["inputs"]["message"]["parts"][0]["text"]
     return text
 

@@ -107,7 +107,7 @@ async def all_end(stage: Stage, journals: dict[str, Journal], deadline_s: float)
     """Everything ends where it must, nothing that is over or waits is touched, and no run is begun twice."""
 
     async def state(name: str) -> Handoff:
-        return Handoff.fold(journals[name].task, await stage.journal(journals[name].task))
+        return await stage.handoff(journals[name].task)
 
     async def arrived() -> bool:
         return all([(await state(name)).state is LEFT[name][2] for name in journals])
@@ -196,4 +196,4 @@ async def test_an_orphan_waits_for_an_agent_that_starts_late(stage: Stage) -> No
 
 
 async def _are(stage: Stage, tasks: list[str], state: State) -> bool:
-    return all([Handoff.fold(task, await stage.journal(task)).state is state for task in tasks])
+    return all([(await stage.handoff(task)).state is state for task in tasks])

@@ -12,7 +12,6 @@ from types import SimpleNamespace
 import pytest
 
 from bridge.journal import Kind
-from bridge.lifecycle.handoff import Handoff
 from sidecar.base.net.certs import write_files
 from sidecar.testing.processes import free_port, wait_for
 from tests.frameworks.model_clients.providers import KEY, TOKENS, Providers, Traffic
@@ -116,7 +115,7 @@ class Trial:
     async def end(self, *states):
         async def ended():
             await asyncio.sleep(0.1)
-            handoff = Handoff.fold(self.task, await self.stage.journal(self.task))
+            handoff = await self.stage.handoff(self.task)
             return handoff.state in (states or ENDS) and handoff
 
         return await wait_for(ended, SLOW_S, "the task ends")

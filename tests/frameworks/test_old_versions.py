@@ -4,7 +4,6 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from bridge.protection import Protection
 from sidecar.testing.postgres import PostgresServer
 from sidecar.testing.stage import Stage
@@ -89,7 +88,7 @@ async def test_the_verdict_warns_of_a_store_that_cannot_be_set_back(tmp_path):
                 conversation = Conversation("yes")
                 assert await shop.say(conversation)
                 task = conversation.last["id"]
-                verdict = Protection.of(Handoff.fold(task, await stage.journal(task)))
+                verdict = Protection.of(await stage.handoff(task))
                 assert (verdict.verdict, verdict.uses) == (
                     "protected_except",
                     [("used", "the driver PartialSaver")],

@@ -20,7 +20,6 @@ from contextlib import ExitStack, closing
 import httpx
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
 from sidecar.testing.stage import Stage
 from tests.frameworks import wire
@@ -97,12 +96,12 @@ class Tree:
         (name,) = [name for name in MEMBERS if f"my name is {name}," in asked]
         verdict = {"done": {effect["step"]: "sent"}} if name in self.invoices() else {"not_done": [effect["step"]]}
         order = {"task": task, "action": "resolve", "by": "test", **verdict}
-        order["review"] = Handoff.fold(task, await self._stage.journal(task)).reviews
+        order["review"] = (await self._stage.handoff(task)).reviews
         answered = await self._stage.web.post(f"{victim.control}/tasks", json=order)
         assert answered.status_code == 200, answered.text
 
     async def _review_of(self, task):
-        handoff = Handoff.fold(task, await self._stage.journal(task))
+        handoff = await self._stage.handoff(task)
         return handoff.review and (handoff.review, str(handoff.dispatched))
 
     def invoices(self):

@@ -154,7 +154,7 @@ class Served:
     def handoff(self, task_id):
         """Returns a task's folded journal."""
         with open_journals(self._store) as reader:
-            return Handoff.fold(task_id, reader.entries(task_id))
+            return Handoff.fold(journal := reader.journal_of(task_id), reader.entries(journal))
 
     def protection(self, task_id):
         """Returns a task's verdict as ``show --json`` has it."""

@@ -53,7 +53,7 @@ class TaskOperations(Protocol):
         ...
 
     async def send(self, call: SendCall, tap: ResponseTap | None = None) -> AcceptedMessage:
-        """Journals a message and schedules its run. Returns before the agent has responded, to ``tap`` if it can."""
+        """Journals a message and schedules its run. Returns before the agent responds, to ``tap`` if it can."""
         ...
 
     def tail(
@@ -110,7 +110,7 @@ class TaskOperations(Protocol):
 class TaskService(TaskOperations, Protocol):
     """Also decides whether the journal or the agent answers a request.
 
-    A ``forward_`` method sends the client's own request to the agent if that still has the task. It returns whether
+    A ``forward_`` method sends the client's request to the agent if that still has the task. It returns whether
     the client is to get the response in the request's tap.
     """
 

@@ -223,7 +223,7 @@ class AgentHttpClient:
         return await self._send(request.verbs[-1], view, request, headers, version)
 
     async def relay(self, request: ClientRequest, headers: Mapping[str, str]) -> aiohttp.ClientResponse:
-        """Sends a client's own request with its end-to-end headers, like ``send``. The response is decompressed."""
+        """Sends a client's own request and end-to-end headers, like ``send``. The response is decompressed."""
         sent = {**self.credentials_for(headers), **request.headers, **headers, **self.marks}
         if not sent.get("content-type", True):  # "" stands for a request without one
             del sent["content-type"]

@@ -126,7 +126,7 @@ def relayed_headers(pairs: Iterable[tuple[str, str]], origin: str) -> list[tuple
 
 
 def relayed_response_headers(raw: Iterable[tuple[bytes, bytes]], *others: str) -> list[tuple[bytes, bytes]]:
-    """Returns the end-to-end headers of the agent's response as it wrote them. The sidecar's server adds a date."""
+    """Returns the end-to-end headers of the agent's response as it wrote them. The server adds a date."""
     pairs = ((name.decode("latin-1"), value.decode("latin-1")) for name, value in raw)
     kept = end_to_end((pair for pair in pairs if printable(pair[1])), "date", *others)
     return [(name.encode("latin-1"), value.encode("latin-1")) for name, value in kept]

@@ -194,14 +194,10 @@ class StreamRun(Run):
             pieces, is_cut_off = parser.feed(chunk), False
             if not chunk and broken is None:
                 pieces, is_cut_off = parser.finish(), True
-            if parser.is_sse and self._tap is not None:
-                self._tap.on_sse()
             cost = parser.buffered + sum([memory.json_cost(text, memory.REQUEST_COPIES) for text, _ in pieces])
             await reservation.grow(cost)  # meanwhile the stream is not read, so the agent gets back-pressure
-            events, refusal = await self._decode(pieces, is_cut_off=is_cut_off)
+            events, refusal = await self._decode(pieces, is_sse=parser.is_sse, is_cut_off=is_cut_off)
             del pieces  # they may be large, and so may the events
-            if self._tap is not None and (refusal is not None or is_cut_off):
-                self._tap.on_end()
             if events:
                 yield events
             del events
@@ -220,25 +216,26 @@ class StreamRun(Run):
                 return
             await self._await_interval(content, parser, len(chunk))
 
-    async def _decode(self, pieces: list[Piece], *, is_cut_off: bool) -> tuple[list[Json], RunEnd | None]:
+    async def _decode(
+        self, pieces: list[Piece], *, is_sse: bool, is_cut_off: bool
+    ) -> tuple[list[Json], RunEnd | None]:
         """Returns the frames' events, and the error that ends them, if any. The tap gets each frame."""
         events, refusal, tap = list[Json](), None, self._tap
+        if tap is not None and is_sse:
+            tap.on_sse()
         for text, frame in pieces:
             found = list[Json]()
             if text and refusal is None:
                 self._first_frame = self._first_frame or excerpt(text)
                 found, refusal = await run_decoder(self._wire_format.events, text, len(text))
-            if (
-                refusal is not None
-                and refusal.error is None
-                and tap is not None
-                and tap.is_open
-                and not is_cut_off
-            ):
+            is_unparsed = refusal is not None and refusal.error is None and not is_cut_off
+            if is_unparsed and tap is not None and tap.is_open:
                 refusal, tap.has_unparsed = None, True  # the client may be able to read it
             events += found
             if tap is not None:
                 tap.on_frame(frame, found, is_error=refusal is not None)
+        if tap is not None and (refusal is not None or is_cut_off):
+            tap.on_end()
         return events, refusal
 
     async def _await_interval(self, content: aiohttp.StreamReader, parser: BodyParser, size: int) -> None:

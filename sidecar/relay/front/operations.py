@@ -287,7 +287,7 @@ class Operations:
         return self if bypassing is None else Operations(self._service, bypassing)
 
     async def forward(self, operation: Operation, call: Call, journal: str | None, tap: ResponseTap) -> bool:
-        """Sends a request of ``FORWARDED`` to the agent, if that has its tasks. Returns whether it has answered."""
+        """Sends a request of ``FORWARDED`` to the agent, if that has its tasks. Returns whether it answered."""
         assert tap.request is not None
         service, own, params = self._service, Relayed(tap.request, tap), call.params
         if operation.name == "ListTasks":

@@ -324,14 +324,8 @@ class Responder:
             )
         else:
             response = BlockingResponse(send, keep_alive_s, wire_format.media, headers)
-        tap = None
-        if operation.kind == "send" and call.request is not None:
-            tap = ResponseTap(call.request, response)
-            call = replace(call, request=None, tap=tap)  # the owner drops a large request once it is sent
-            if URI in call.extensions:  # its events get the task's owner
-                tap.close()
-            elif not applied:
-                response.is_quiet = lambda: tap.awaits_first_response
+        if operation.kind == "send":
+            call = _with_tap(call, response, is_quiet=not applied)
 
         async def work() -> None:
             sent: AcceptedMessage | None = None
@@ -357,16 +351,25 @@ class Responder:
         try:
             outcome = await self._response_tracker.run_watched(work(), receive, response.pulse)
         finally:
-            if tap is not None:
-                tap.close()
+            if call.tap is not None:
+                call.tap.close()
         if outcome is Outcome.DRAINED:
             await response.fail(wire_format.failure(DRAINED))
-        if operation.streaming:
-            self._observer.count("front.streams", outcome=outcome.value)
-        else:
-            self._observer.count("front.answers", outcome=outcome.value)
+        self._observer.count("front.streams" if operation.streaming else "front.answers", outcome=outcome.value)
 
     def _failure(self, error: Exception, wire_format: ResponseFormat) -> Failure:
         self._observer.count("front.errors", kind=type(error).__name__)
         request_notes().on_error(error)
         return wire_format.failure(error)
+
+
+def _with_tap(call: Call, response: KeptAliveResponse, *, is_quiet: bool) -> Call:
+    """Returns a send with the tap for the agent's response. ``is_quiet``: no keep-alive precedes its head."""
+    if call.request is None:
+        return call
+    tap = ResponseTap(call.request, response)
+    if URI in call.extensions:  # its events get the task's owner
+        tap.close()
+    elif is_quiet:
+        response.is_quiet = lambda: tap.awaits_first_response
+    return replace(call, request=None, tap=tap)  # the owner drops a large request once it is sent

@@ -252,7 +252,8 @@ class TaskAgentClient(StoredHeaders):
 
     def __init__(  # noqa: PLR0913, PLR0917
         self, env: Environment, agent: LocalAgent, credentials: ClientCredentials, runs: Runs,
-        traces: TraceReservations, names: TaskNames, journal: OwnedJournal, tenant: str, background: BackgroundTasks,
+        traces: TraceReservations, names: TaskNames, journal: OwnedJournal, tenant: str,
+        background: BackgroundTasks,
     ) -> None:  # fmt: skip
         super().__init__(credentials, journal.handoff)
         self._env, self._agent, self._runs, self._traces = env, agent, runs, traces

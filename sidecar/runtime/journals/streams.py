@@ -218,6 +218,11 @@ class TaskChannel:
             self._changed.set_result(None)
         self._changed = None
 
+    def raise_failure(self, since: SidecarError | None) -> None:
+        """Raises the channel's failure, unless the follower has found it there."""
+        if self.failure is not since and self.failure is not None:
+            raise self.failure
+
     async def changed(self, seen: int) -> None:
         """Waits until ``version`` differs from ``seen``."""
         if self.version != seen:
@@ -330,11 +335,9 @@ class StreamHub:
             cursor = after
             failures_before = channel.failure
             while True:
-                if tap is not None:
-                    await _relay(tap, channel, after, failures_before)
-                    if tap.is_delivered:
-                        return
-                    cursor = max(cursor, tap.position)
+                if tap is not None and await _relay(tap, channel, after, failures_before):
+                    return
+                cursor = max(cursor, tap.position if tap else 0)
                 seen = channel.version
                 notes, head = await reservation.load(partial(self._notes, task_id, cursor), _cost)
                 if tap is not None and tap.is_busy:
@@ -343,33 +346,29 @@ class StreamHub:
                     notes, input_seq = items_after(notes, since)
                     since, after = ("", input_seq) if input_seq else (since, after)
                 frames, ended, error = _frames(notes, after, past_questions=past_questions)
-                if tap is not None and (frames or ended):
-                    if (error is not None or (ended and tap.ends_in_error)) and await tap.deliver_rest():
-                        frames = []
-                    tap.close()
-                if not past_questions and (response := self._response(notes, after)):  # not to subscribers
-                    yield response
-                if frames:
-                    yield frames
+                if tap is not None and (frames or ended) and await _leave(tap, ended=ended, error=error):
+                    frames = []
+                response = [] if past_questions else self._response(notes, after)  # not to subscribers
+                for batch in filter(None, (response, frames)):
+                    yield batch
                 if error is not None:
                     raise self._error(error)
                 if ended:
                     elsewhere = next((note.elsewhere for note in notes if note.elsewhere), None)
                     break
-                del notes, frames  # they may be large, and the next event may be hours away
+                notes = frames = batch = []  # they may be large, and the next event may be hours away
                 reservation.release()
                 if head > cursor:
                     cursor = head
                     continue
-                if channel.failure is not failures_before and channel.failure is not None:
-                    raise channel.failure
+                channel.raise_failure(since=failures_before)
                 with nullcontext() if channel.live else self._watch(task_id, cursor):
                     await channel.changed(seen)
         if elsewhere is not None:
             redirected = self.tail(elsewhere["task"], elsewhere["after"], past_questions=past_questions)
             async with aclosing(redirected) as batches:
                 async for frames in batches:
-                    yield [each._replace(journal=each.journal or elsewhere["task"]) for each in frames]
+                    yield [frame._replace(journal=frame.journal or elsewhere["task"]) for frame in frames]
 
     def _response(self, notes: Sequence[StreamItem], position: int) -> list[Frame]:
         """Returns a frame with the headers of the agent's newest response to the message at a position, if any."""
@@ -382,8 +381,8 @@ class StreamHub:
         return RpcError.of(error).with_response(self._unseal(error["http"]) if "http" in error else None)
 
 
-async def _relay(tap: ResponseTap, channel: TaskChannel, after: int, failure: SidecarError | None) -> None:
-    """Writes the agent's own response for as long as it stands in for the journal's events.
+async def _relay(tap: ResponseTap, channel: TaskChannel, after: int, failure: SidecarError | None) -> bool:
+    """Writes the agent's own response while it stands in for the journal's events. Returns whether it is whole.
 
     Args:
         tap: has the response.
@@ -396,10 +395,17 @@ async def _relay(tap: ResponseTap, channel: TaskChannel, after: int, failure: Si
         if channel.paused_at > after and not tap.is_complete:  # the sidecar has ended the turn itself
             tap.stop()
         await tap.flush()
-        if channel.failure is not failure and channel.failure is not None:
-            raise channel.failure
+        channel.raise_failure(since=failure)
         if tap.is_busy:
             await channel.changed(seen)
+    return tap.is_delivered
+
+
+async def _leave(tap: ResponseTap, *, ended: bool, error: Json | None) -> bool:
+    """Closes a tap, since the journal goes on. Returns whether the client has got the agent's own error."""
+    is_delivered = (error is not None or (ended and tap.ends_in_error)) and await tap.deliver_rest()
+    tap.close()
+    return is_delivered
 
 
 def _cost(read: tuple[Sequence[StreamItem], int]) -> int:

@@ -308,7 +308,7 @@ class Owner:
 
     @contextmanager
     def expecting_cancel(self, body: Json) -> Iterator[None]:
-        """Journals a cancel with the agent's status ``canceled``, if that comes before its answer to the client."""
+        """Journals a cancel with the agent's status ``canceled``, if that comes before its response."""
         relay = self._driver.agent.relay
         relay.expected_cancel = body
         try:

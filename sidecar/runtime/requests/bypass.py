@@ -159,7 +159,7 @@ class Bypass:
 # -----------------------------------------------------------------------------------------------------------------
 # Task operations that bypass the journal and go straight to the agent, with the agent's own ids.
 #
-# This is a second implementation of ``ports.TaskOperations``, so bypass works for every client binding and version,
+# This is a second implementation of ``ports.TaskOperations``, so bypass works for every binding and version,
 # whichever the agent speaks. Nothing is stored: such a task lasts only as long as its agent and its client's
 # connection.
 
@@ -304,7 +304,8 @@ class UnjournalledTaskService:
 
 
 def _frame(event: Json) -> Frame:
-    return Frame(NOT_JOURNALLED, write(without_final(event)), ends_stream(event), final=final_of(event) is True)
+    text, is_final = write(without_final(event)), final_of(event) is True
+    return Frame(NOT_JOURNALLED, text, ends_stream(event), final=is_final, journal=task_id_of(event))
 
 
 def _raise_for(end: RunEnd | None) -> None:

@@ -69,7 +69,7 @@ class Forwarder:
                     async for _ in tail:
                         pass
             _, text, state = await self._queries.snapshot(task, caller, history_length=0)
-        agrees = shown == state or state == AUTH_REQUIRED or {shown, state}.isdisjoint(ENDS_STREAM)
+        agrees = state in (shown, AUTH_REQUIRED) or {shown, state}.isdisjoint(ENDS_STREAM)
         has_notices = URI.encode() in text
         if not agrees or has_notices or answer.get("contextId") not in (None, "", parse(text).get("contextId")):
             return False

@@ -2,7 +2,7 @@
 
 A repeat of an unanswered message attaches to the existing run. After the answer, or with different content, the
 same messageId counts as a new message, unless the client activated the extension (``access.may_repeat``). The
-journal's id is derived from the message key and generation, so concurrent dispatches on several sidecars race for one
+journal's id is derived from the message key and generation, so concurrent dispatches on two sidecars race for one
 journal and only one wins. A retry with a new messageId may get an orphan's task (``ownership.retries``).
 """
 

@@ -4,7 +4,6 @@ import os
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from tests.hosts.support.release import run_from
 from tests.integration.support.puppet import Upstream, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
@@ -84,7 +83,7 @@ async def test_a_standby_that_does_not_record_asks_before_it_repeats_an_effect(s
         owner.kill()
 
         async def review():
-            return Handoff.fold(seen.task_id, await stage.journal(seen.task_id)).review
+            return (await stage.handoff(seen.task_id)).review
 
         assert (await wait_for(review))["reason"] == "not_recorded_here"
         assert not second.runs

@@ -16,7 +16,6 @@ from pathlib import Path
 import psutil
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.host.agent_side.shells import privileged_program
 from sidecar.launch.keeper import Keeper
 from sidecar.testing.processes import wait_for
@@ -146,7 +145,7 @@ class Bench:
         """Lets a task go on until it has completed or is in review, and returns its state."""
 
         async def ended():
-            handoff = Handoff.fold(task, await self.stage.journal(task))
+            handoff = await self.stage.handoff(task)
             return handoff.state in ("completed", "failed", "review") and handoff
 
         task = task or self.task

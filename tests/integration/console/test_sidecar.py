@@ -11,7 +11,6 @@ import sys
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.work import task_of_work
 from sidecar import worker
 from sidecar.base.config import load
@@ -75,7 +74,7 @@ async def test_an_answer_that_is_sent_again_does_not_answer_a_later_review(stage
         ]:
             order = {"task": seen.task_id, "action": action, "not_done": [shlex.split(first_no)[5]], **members}
             assert (await stage.web.post(f"{sidecar.control}/tasks", json=order)).status_code == status
-        assert Handoff.fold(seen.task_id, await stage.journal(seen.task_id)).state == "review"
+        assert (await stage.handoff(seen.task_id)).state == "review"
         assert len(upstream.idempotency_keys()) == 2
 
         assert (await commands.command(*shlex.split(second_no)[1:])).status == 0

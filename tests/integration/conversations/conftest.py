@@ -12,7 +12,6 @@ import psutil
 import pytest
 
 from bridge.a2a.protocol.extension import FORGOTTEN, RESTORED
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
 from tests.integration.local.conftest import SLOW_S, Local
 from tests.integration.support.raw_agent import RawAgent
@@ -86,13 +85,13 @@ class Talk(Local):
 
     async def in_review(self, task):
         async def review():
-            return Handoff.fold(task, await self.stage.journal(task)).review
+            return (await self.stage.handoff(task)).review
 
         return await wait_for(review, SLOW_S, "the task is in review")
 
     async def until_run(self, task, number):
         async def has_begun():
-            return Handoff.fold(task, await self.stage.journal(task)).attempts == number
+            return (await self.stage.handoff(task)).attempts == number
 
         await wait_for(has_begun, SLOW_S, f"run {number} has begun")
 

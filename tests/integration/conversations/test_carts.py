@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
 from sidecar.testing.stage import V1
 from tests.frameworks.environments import node_modules, python_of
@@ -65,7 +64,7 @@ class Store(Talk):
         return await wait_for(lambda: self.outcome(task, key), SLOW_S, "the task has ended or is in review")
 
     async def outcome(self, task, key=""):
-        handoff = Handoff.fold(task, await self.stage.journal(task))
+        handoff = await self.stage.handoff(task)
         if handoff.terminal:
             return await self._rpc("GetTask", {"id": task}, key)
         return task if handoff.review else None

@@ -5,7 +5,6 @@ import json
 import pytest
 
 from bridge.a2a.protocol.extension import UNRECORDED
-from bridge.lifecycle.handoff import Handoff
 from tests.integration.conversations.conftest import notices, said
 
 
@@ -43,7 +42,8 @@ async def finished(talk, seen, starts):
 async def test_a_task_that_is_alone_gets_a_new_process(talk, payment):
     seen = await stopped_for_review(talk, payment)
     await answer(talk, seen, "--no")
-    assert Handoff.fold(seen.task_id, await finished(talk, seen, starts=3)).attempts == 3
+    await finished(talk, seen, starts=3)
+    assert (await talk.stage.handoff(seen.task_id)).attempts == 3
     assert json.loads(await talk.command("evidence", seen.task_id))["receipts"] == []
     assert "May it be sent? No" in await talk.command("show", "--all", seen.task_id)
 
@@ -70,7 +70,7 @@ async def test_a_task_that_needs_its_context_waits_for_the_runs_beside_it(talk):
     (talk.stage.directory / "go").touch()
     await talk.result(other)
     await finished(talk, seen, starts=3)
-    assert Handoff.fold(other.task_id, await talk.stage.journal(other.task_id)).attempts == 1
+    assert (await talk.stage.handoff(other.task_id)).attempts == 1
     assert said(await talk.say("again", "other")) == "mine again"
 
 
@@ -85,7 +85,7 @@ async def test_runs_that_do_not_end_are_moved_without_an_attempt(talk):
     await finished(talk, seen, starts=3)
     (talk.stage.directory / "go").touch()
     await talk.result(other)
-    moved = Handoff.fold(other.task_id, await talk.stage.journal(other.task_id))
+    moved = await talk.stage.handoff(other.task_id)
     assert (other.said[-1], moved.attempts, moved.charged) == ("mine", 2, 1)
 
 

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.postgres import query
 from sidecar.testing.processes import wait_for
 from tests.integration.local.conftest import AGENT, SLOW_S, Local
@@ -77,7 +76,7 @@ class Tasks(Local):
 
     async def handoff(self, seen):
         await wait_for(lambda: seen.task_id)
-        return Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id))
+        return await self.stage.handoff(seen.task_id)
 
     async def result(self, seen):
         async def has_ended():

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from bridge.a2a.protocol.extension import RESTORED
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
 from tests.integration.launch.conftest import Launched
 from tests.integration.local.conftest import SLOW_S, Local
@@ -77,7 +76,7 @@ class Project(Local):
 
     async def reaches(self, task, state="COMPLETED", text=""):
         async def found():
-            assert Handoff.fold(task, await self.stage.journal(task)).review is None
+            assert (await self.stage.handoff(task)).review is None
             view = await self.stage.task(self.sidecar, task)
             assert view["status"]["state"] != "TASK_STATE_FAILED", view
             return view["status"]["state"] == f"TASK_STATE_{state}" and text in json.dumps(view["status"]) and view
@@ -86,7 +85,7 @@ class Project(Local):
 
     async def review(self, task):
         async def review():
-            return Handoff.fold(task, await self.stage.journal(task)).review
+            return (await self.stage.handoff(task)).review
 
         return (await wait_for(review, SLOW_S, "the task is in review"))["effects"][0]
 

@@ -5,7 +5,6 @@ from textwrap import dedent
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from bridge.protection import Protection
 from tests.integration.commands.conftest import bench  # noqa: F401
 from tests.integration.local.conftest import AGENT, Local
@@ -61,7 +60,7 @@ class Gated(Local):
         return ["env", "-C", self.files, f"HOME={self.home}", program, script]
 
     async def protection(self, seen):
-        return Protection.of(Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id)))
+        return Protection.of(await self.stage.handoff(seen.task_id))
 
     async def judged(self, code):
         """Runs a task, and returns its verdict with the rules of its uses."""

@@ -8,7 +8,6 @@ from contextlib import suppress
 import pytest
 
 from bridge.a2a.protocol.extension import DISPLACED_FILES, RESTORED, URI
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
 from tests.integration.local.conftest import SLOW_S
 from tests.integration.support.puppet import command
@@ -195,7 +194,7 @@ async def test_a_fork_leaves_the_agent_the_locks_of_earlier_turns(gated):
     fork = re.search(r"[0-9a-f-]{36}", output.replace(first.task_id, ""))[0]
 
     async def state():
-        found = Handoff.fold(fork, await gated.stage.journal(fork)).state
+        found = (await gated.stage.handoff(fork)).state
         return found in ("completed", "review") and found
 
     assert (await wait_for(state, SLOW_S), len(gated.sidecar.notes("start"))) == ("completed", 1)

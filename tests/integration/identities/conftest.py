@@ -11,7 +11,6 @@ from urllib.parse import parse_qsl
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from sidecar.testing.processes import free_port, wait_for
 from tests.frameworks.environments import node_modules
@@ -98,7 +97,7 @@ class Shop:
         """Returns a task once it has ended or is in review."""
 
         async def resting():
-            handoff = Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id))
+            handoff = await self.stage.handoff(seen.task_id)
             return handoff if handoff.state in (*FINAL, State.REVIEW) else None
 
         await wait_for(lambda: seen.frames, SLOW_S)

@@ -8,7 +8,6 @@ import sys
 import httpx
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from bridge.protection import NOT_ATTACHED, Protection
 from sidecar.testing.processes import Process, free_port, wait_for
 from tests.integration.launch.conftest import Attached, running
@@ -30,7 +29,7 @@ async def test_an_agent_without_a_keeper_is_served_and_named_in_the_log_doctor_a
     await sidecar.noted("done")
     task = await wait_for(lambda: seen.task_id)
 
-    verdict = Protection.of(Handoff.fold(task, await stage.journal(task)))
+    verdict = Protection.of(await stage.handoff(task))
     assert (verdict.verdict, verdict.as_json()["attached"]) == ("not_observed", False)
     assert NOT_ATTACHED in verdict.lines[-1]
     assert sidecar.logged(NOT_ATTACHED)

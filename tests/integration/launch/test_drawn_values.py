@@ -16,7 +16,6 @@ import psutil
 import pytest
 import pytest_asyncio
 
-from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from sidecar.testing.processes import wait_for
 from tests.integration.launch.conftest import Launched, running
@@ -45,7 +44,7 @@ SCENARIOS = (
 class World(SimpleNamespace):
     async def rests(self, task):
         """Returns a task once it has ended or is in review."""
-        while (handoff := Handoff.fold(task, await self.stage.journal(task))).state not in (*FINAL, State.REVIEW):
+        while (handoff := await self.stage.handoff(task)).state not in (*FINAL, State.REVIEW):
             await asyncio.sleep(0.05)
         return handoff
 

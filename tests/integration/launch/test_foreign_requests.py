@@ -14,7 +14,6 @@ import httpx
 import pytest
 import pytest_asyncio
 
-from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from sidecar.testing.processes import Process, free_port, wait_for
 from tests.integration.launch.conftest import Attached, Launched
@@ -60,7 +59,7 @@ class World(SimpleNamespace):
 
     async def finish(self, task, who):
         (self.stage.directory / f"{who}.go").touch()
-        while (handoff := Handoff.fold(task, await self.stage.journal(task))).state not in (*FINAL, State.REVIEW):
+        while (handoff := await self.stage.handoff(task)).state not in (*FINAL, State.REVIEW):
             await asyncio.sleep(0.05)
         return handoff
 

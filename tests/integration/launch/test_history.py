@@ -10,7 +10,6 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import free_port, wait_for
 from tests.integration.support.raw_agent import RawAgent
 from tests.simulation.steps.programs import Targets, call, race
@@ -62,7 +61,7 @@ def play(stage, launch, agent):
             await wait_for(lambda: seen.task_id)
 
             async def ended():
-                handoff = Handoff.fold(seen.task_id, await stage.journal(seen.task_id))
+                handoff = await stage.handoff(seen.task_id)
                 return (handoff.terminal or handoff.review) and handoff
 
             handoff = await wait_for(ended, 90)

@@ -8,7 +8,6 @@ from textwrap import dedent
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
 from sidecar.testing.stage import message
 from tests.integration.launch.conftest import Launched
@@ -61,7 +60,7 @@ class Local:
         """Waits for a task's review, and returns its only effect."""
 
         async def review():
-            return Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id)).review
+            return (await self.stage.handoff(seen.task_id)).review
 
         [effect] = (await wait_for(review, SLOW_S, "the task is in review"))["effects"]
         return effect
@@ -70,10 +69,10 @@ class Local:
         """Waits for the review of a task's unrecorded uses, and resolves it."""
 
         async def review():
-            return Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id)).review
+            return (await self.stage.handoff(seen.task_id)).review
 
         assert (await wait_for(review, SLOW_S, "the task is in review"))["reason"] == "unrecorded"
-        number = Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id)).reviews
+        number = (await self.stage.handoff(seen.task_id)).reviews
         port = self.sidecar.control_port
         await self.command("review", "resolve", seen.task_id, f"--review={number}", f"--control-port={port}")
 
@@ -83,7 +82,7 @@ class Local:
         return done.out
 
     async def resolve(self, seen, *options):
-        options += ("--review", str(Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id)).reviews))
+        options += ("--review", str((await self.stage.handoff(seen.task_id)).reviews))
         await self.command(
             "review", "resolve", seen.task_id, *options, "--control-port", str(self.sidecar.control_port)
         )

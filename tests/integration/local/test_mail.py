@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import free_port, wait_for
 from tests.frameworks.environments import node_modules
 from tests.integration.local.conftest import SLOW_S
@@ -48,7 +47,7 @@ def server(tmp_path):
 
 
 async def calls_of(local, seen):
-    return Handoff.fold(seen.task_id, await local.stage.journal(seen.task_id)).calls
+    return (await local.stage.handoff(seen.task_id)).calls
 
 
 @pytest.mark.parametrize("is_up", [True, pytest.param(False, marks=pytest.mark.matrix)])

@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 
 from bridge.a2a.protocol.extension import UNRECORDED
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
 from tests.integration.local.conftest import AGENT, SLOW_S
 
@@ -55,7 +54,7 @@ def counter():
 
 
 async def handoff_of(local, task):
-    return Handoff.fold(task, await local.stage.journal(task))
+    return await local.stage.handoff(task)
 
 
 async def review_of(local, task):

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from bridge.a2a.protocol.extension import UNPROTECTED_FILES
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
 from tests.integration.local.conftest import AGENT, SLOW_S
 from tests.matrix import both_loops
@@ -89,7 +88,7 @@ async def test_a_rerun_on_changed_files_is_flagged_and_no_other(local, tmp_path,
     await local.holding(*tasks.values())
 
     async def changes():
-        handoffs = [Handoff.fold(each.task_id, await local.stage.journal(each.task_id)) for each in tasks.values()]
+        handoffs = [await local.stage.handoff(each.task_id) for each in tasks.values()]
         return [each.calls.local_change if each.calls else "" for each in handoffs]
 
     async def are_committed():  # Node does not wait for that
@@ -144,4 +143,4 @@ async def test_removing_a_commands_new_temporary_file_is_no_use_but_removing_an_
     await local.start(AGENT if language == "python" else ["node", Path(__file__).with_name("agent.cjs")])
     for name, uses in (("new", {}), ("older", {("wrote", f"{tmp_path}/older"): True})):
         await local.result(seen := local.send(code.format(tmp_path / name)))
-        assert Handoff.fold(seen.task_id, await local.stage.journal(seen.task_id)).calls.outside == uses
+        assert (await local.stage.handoff(seen.task_id)).calls.outside == uses

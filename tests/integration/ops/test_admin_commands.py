@@ -11,7 +11,6 @@ import pytest
 
 from bridge.journal import Kind
 from bridge.jsontext import parse
-from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from sidecar.testing.processes import AgentProcess, SidecarProcess
 from tests.integration.support.agent_card import RPC_PATH
@@ -38,7 +37,7 @@ def payer(stage: Stage, name: str, ledger: Path) -> AgentProcess:
 
 
 async def state(stage: Stage, task: str) -> State:
-    return Handoff.fold(task, await stage.journal(task)).state
+    return (await stage.handoff(task)).state
 
 
 @pytest.mark.parametrize(("word", "paid", "receipt"), [("--not-done=pay", 2, "2"), ("--done=pay=17", 1, "17")])

@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import free_port
 from tests.integration.support.approving_agent import update
 from tests.integration.support.off_spec import card_for
@@ -42,7 +41,7 @@ class Agent:
 @pytest.mark.parametrize("then", matrix(["is answered", "stays silent", "is answered and pays"]))
 async def test_an_interim_question_of_a_rerun_waits_for_its_unused_effect(stage, then):
     async def folded():
-        return Handoff.fold(seen.task_id, await stage.journal(seen.task_id))
+        return await stage.handoff(seen.task_id)
 
     async def review():
         return (await folded()).review

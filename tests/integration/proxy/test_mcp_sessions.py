@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import Process, free_port, wait_for
 from tests.integration.launch.conftest import Launched, running
 from tests.integration.support.commands import command
@@ -54,7 +53,7 @@ class Shop:
         async def found():
             if seen.completed:
                 return [seen.text]
-            handoff = seen.task_id and Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id))
+            handoff = seen.task_id and await self.stage.handoff(seen.task_id)
             return handoff and handoff.state == "review" and [*handoff.calls.unsettled.values()]
 
         (first,) = await wait_for(found, SLOW_S, "the task has ended, or is in review")
@@ -81,7 +80,7 @@ class Shop:
             await self.kill()  # its new session is lost too
 
     async def resolve(self, seen, *words):
-        (step,) = Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id)).unsettled_calls
+        (step,) = (await self.stage.handoff(seen.task_id)).unsettled_calls
         place = ["--store", self.stage.store_url, f"--control-port={self.sidecar.control_port}"]
         done = await command("review", "resolve", seen.task_id, *words, step, *place)
         assert done.status == 0, done

@@ -13,7 +13,6 @@ import pytest
 import pytest_asyncio
 
 from bridge.calls.identity.attribution import run_token
-from bridge.lifecycle.handoff import Handoff
 from sidecar.ops import inspect, tasks
 from tests.integration.support.puppet import Upstream, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
@@ -274,7 +273,7 @@ async def test_no_order_of_calls_retries_and_kills_repeats_an_effect_or_crosses_
         """Answers a review as an operator would who has looked at the bank."""
 
         async def has_moved_on():
-            handoff = Handoff.fold(task, await world.stage.journal(task))
+            handoff = await world.stage.handoff(task)
             return handoff if handoff.review or handoff.attempts > attempts[task] else None
 
         handoff = await wait_for(has_moved_on)

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import free_port, wait_for
 from tests.integration.launch.conftest import Launched, running
 from tests.integration.support import commands
@@ -106,7 +105,7 @@ async def test_a_call_that_only_reads_is_made_again_and_an_unknown_effect_is_rev
     (stage.directory / "go").touch()
 
     async def in_review():
-        return Handoff.fold(paying.task_id, await stage.journal(paying.task_id)).state == "review"
+        return (await stage.handoff(paying.task_id)).state == "review"
 
     assert await result(reading) == "0 items"
     await wait_for(in_review, SLOW_S, "the task is in review")

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import Outbox
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import COMPLETED, WORKING, Play, chunk, status, stream, task
@@ -64,7 +63,7 @@ async def done(stage: Stage, task: str) -> None:
     """It is over, and nothing is owed any more."""
 
     async def all_delivered() -> bool:
-        handoff = Handoff.fold(task, await stage.journal(task))
+        handoff = await stage.handoff(task)
         return handoff.terminal is not None and not (handoff.push or Outbox()).pending_receivers
 
     await wait_for(all_delivered, 20, "every event was delivered")

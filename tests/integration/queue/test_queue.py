@@ -9,7 +9,6 @@ from contextlib import closing
 import pytest
 import pytest_asyncio
 
-from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from tests.integration.support.busy_agent import (
     BusyAgent,
@@ -53,7 +52,7 @@ async def one_slot(shared):
 
 
 async def attempts(stage, task):
-    return Handoff.fold(task, await stage.journal(task)).attempts
+    return (await stage.handoff(task)).attempts
 
 
 @shares_sidecar
@@ -188,7 +187,7 @@ async def test_the_queue_survives_a_kill_and_the_restarted_sidecar_counts_the_li
 
 
 async def has_events(stage, tasks):
-    return all([Handoff.fold(each, await stage.journal(each)).accepted for each in tasks])
+    return all([(await stage.handoff(each)).accepted for each in tasks])
 
 
 @pytest.mark.sampled
@@ -262,7 +261,7 @@ async def test_a_superseded_run_holds_its_slot_until_it_ends_while_its_successor
             await moved.exchange.event(event)
 
         async def journal_has(**fields):
-            handoff = Handoff.fold(tasks[0], await stage.journal(tasks[0]))
+            handoff = await stage.handoff(tasks[0])
             return all(getattr(handoff, name) == value for name, value in fields.items())
 
         await report(INPUT_REQUIRED)

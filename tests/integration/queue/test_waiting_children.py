@@ -10,7 +10,6 @@ from functools import partial
 import httpx
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import free_port
 from tests.integration.support.busy_agent import BusyAgent, all_complete, gauge, gauge_reaches, submit
 from tests.integration.support.scripted import WORKING, status
@@ -36,7 +35,7 @@ class Family:
         [self.task] = await submit(stage, self.above, "parent")
 
     async def is_in_review(self, task):
-        return Handoff.fold(task, await self.stage.journal(task)).review is not None
+        return (await self.stage.handoff(task)).review is not None
 
     def open(self, method, params, **headers):
         """Opens a request of the parent's newest run."""

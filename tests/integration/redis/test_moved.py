@@ -9,7 +9,6 @@ from textwrap import dedent
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from bridge.steps.kinds import redis as rules
 from sidecar.testing.processes import wait_for
 from tests.frameworks.environments import python_of
@@ -73,7 +72,7 @@ class Agent:
         """Returns for each task the reason of its review, or "completed"."""
 
         async def end_of(task):
-            if review := Handoff.fold(task.task_id, await self.local.stage.journal(task.task_id)).review:
+            if review := (await self.local.stage.handoff(task.task_id)).review:
                 effect = review["effects"][0]
                 return effect.get("use") or effect.get("because", [effect])[0]
             return task.completed and "completed"

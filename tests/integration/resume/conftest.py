@@ -13,7 +13,6 @@ import psutil
 import pytest
 
 from bridge.a2a.protocol.extension import FORGOTTEN
-from bridge.lifecycle.handoff import Handoff
 from bridge.resume.splices import NOTE
 from sidecar.testing.processes import wait_for
 from tests.integration.launch.conftest import Launched, running
@@ -137,7 +136,7 @@ class Shop(Local):
         return task
 
     async def handoff(self, task):
-        return Handoff.fold(task, await self.stage.journal(task))
+        return await self.stage.handoff(task)
 
     async def in_review(self, task):
         async def review():

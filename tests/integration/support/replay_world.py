@@ -3,7 +3,6 @@
 import asyncio
 import io
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.ops import inspect
 from sidecar.ops.readonly import open_journals
 from tests.integration.support.scripted import WORKING
@@ -27,7 +26,7 @@ class World:
 
     async def reaches(self, task, state):
         async def folded():
-            handoff = Handoff.fold(task, await self.stage.journal(task))
+            handoff = await self.stage.handoff(task)
             return handoff.state == state and handoff
 
         return await wait_for(folded, 10, f"the task is {state}")
@@ -39,7 +38,7 @@ class World:
     async def order(self, task, action, **more):
         order = {"task": task, "action": action, "by": "ann", **more}
         if action == "resolve":
-            order["review"] = Handoff.fold(task, await self.stage.journal(task)).reviews
+            order["review"] = (await self.stage.handoff(task)).reviews
         answer = await self.stage.web.post(f"{self.sidecar.control}/tasks", json=order)
         assert answer.status_code == 200, answer.text
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bridge.lifecycle.handoff import Handoff
 from tests.integration.ops.test_admin_commands import order
 from tests.integration.support.scripted import FAILED
 from tests.integration.support.stage import AgentProcess, Recording, Stage, wait_for
@@ -16,7 +15,7 @@ async def run_begins(stage: Stage, seen: Recording, agents: list[AgentProcess], 
 
     async def begun() -> bool:
         assert not seen.done, seen
-        handoff = Handoff.fold(seen.task_id, await stage.journal(seen.task_id))
+        handoff = await stage.handoff(seen.task_id)
         executions = sum(len(agent.journal()) for agent in agents)
         return executions == number and bool(handoff.bound and handoff.bound["task"])
 
@@ -38,7 +37,7 @@ async def test_a_task_outlives_more_moves_than_it_has_attempts_and_then_a_death(
     stage.go()
     await seen.ended()
     as_if_nothing_had_happened(seen, steps(8), whole(8))
-    assert Handoff.fold(seen.task_id, await stage.journal(seen.task_id)).attempts == 5
+    assert (await stage.handoff(seen.task_id)).attempts == 5
     await stage.verify()
 
 

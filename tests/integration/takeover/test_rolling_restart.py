@@ -10,7 +10,6 @@ import asyncio
 import signal
 from collections import Counter
 
-from bridge.lifecycle.handoff import Handoff
 from tests.integration.ops.test_admin_commands import order
 from tests.integration.support.recording import Recording
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
@@ -64,7 +63,7 @@ class Load:
 
     async def _accepted(self, task_id: str) -> dict[str, object]:
         async def review() -> object:
-            return Handoff.fold(task_id, await self._stage.journal(task_id)).review
+            return (await self._stage.handoff(task_id)).review
 
         async def completed() -> object:
             task = await self._stage.task(self._at, task_id)

@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from tests.integration.support.off_spec import all_text, find
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import (
@@ -97,7 +96,7 @@ async def test_a_result_lost_with_its_agent_is_not_made_again_without_the_hook(s
         seen = await streamed(stage, sidecar)
 
         async def review():
-            return Handoff.fold(seen.task_id, await stage.journal(seen.task_id)).review
+            return (await stage.handoff(seen.task_id)).review
 
         assert ((await wait_for(review))["reason"], standby.sent) == ("unread_result", [])
     await stage.verify()

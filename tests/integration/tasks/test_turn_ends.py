@@ -9,7 +9,6 @@ import pytest
 
 from bridge.a2a.protocol.extension import UNREAD
 from bridge.calls.services.children import PARENT_HEADER, Parent
-from bridge.lifecycle.handoff import Handoff
 from tests.integration.ops.test_admin_commands import order
 from tests.integration.support.off_spec import all_text, find
 from tests.integration.support.raw_agent import RawAgent
@@ -397,7 +396,7 @@ async def test_a_parent_gets_its_childs_result_once_the_review_has_accepted_it(s
         seen = stage.stream(sidecar, "SendStreamingMessage", message("go"), **of_parent)
 
         async def review():
-            return seen.frames and Handoff.fold(seen.task_id, await stage.journal(seen.task_id)).review
+            return seen.frames and (await stage.handoff(seen.task_id)).review
 
         assert (await wait_for(review))["reason"] == "unread_result"
         assert (await order(stage, sidecar, "review", "accept", seen.task_id))[0] == 0

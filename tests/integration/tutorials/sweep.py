@@ -22,7 +22,6 @@ from pathlib import Path
 from urllib.parse import urlsplit
 from zlib import crc32
 
-from bridge.lifecycle.handoff import Handoff
 from examples.serving import RPC_PATH
 from sidecar.testing.processes import Process, free_port, wait_for
 from sidecar.testing.stage import message
@@ -150,7 +149,7 @@ class Sweep:
         )
 
         async def has_ended():
-            handoff = seen.task_id and Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id))
+            handoff = seen.task_id and await self.stage.handoff(seen.task_id)
             return handoff and (handoff.review or handoff.terminal) and handoff
 
         if not self._is_alone and (review := (await wait_for(has_ended, SLOW_S)).review):

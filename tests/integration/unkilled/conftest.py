@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
 from tests.integration.launch.conftest import Launched
 from tests.integration.support.raw_agent import RawAgent
@@ -50,7 +49,7 @@ class World:
         return [each["pid"] for each in self.sidecar.notes("serving")]
 
     async def handoff(self, seen):
-        return Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id))
+        return await self.stage.handoff(seen.task_id)
 
     async def results(self, seen):
         await wait_for(lambda: seen.done or self.sidecar.logged("needs review"), 120)

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from bridge.a2a.protocol.extension import FORGOTTEN
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import free_port, wait_for
 from tests.integration.commands.conftest import observed
 from tests.integration.launch.conftest import Attached, Launched, running
@@ -92,7 +91,7 @@ class Served:
         return seen
 
     async def attempts(self, seen):
-        return Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id)).attempts
+        return (await self.stage.handoff(seen.task_id)).attempts
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ from sidecar.relay.front.bindings import envelope, legacy
 from sidecar.relay.front.card import CardCache
 from sidecar.relay.front.errors import unusable_card_error
 from sidecar.relay.front.request import PATH_CHARACTERS, Arrival, check_params, check_version
-from sidecar.relay.front.responses import Responder
+from sidecar.relay.front.responses import Responder, ResponseFormat
 
 _OPERATION = re.compile(rf'"method"\s*:\s*"(?:{"|".join(OPERATIONS)}|message\\?/|tasks\\?/)'.encode())
 
@@ -62,14 +62,7 @@ class JsonRpc:
             await arrival.proxy(body)
             return
         self._answers.count_request(operation.name)
-        version, wire_format = V10, envelope.response_format(request.id)
-        is_older = request.method in METHODS
-        if is_older and not (arrival.place or self._cards.legacy_declared) and _is_from_fasta2a(request):
-            # Its client reads nothing but SSE frames from a stream, so errors are framed too.
-            wire_format = wire_format._replace(convert=_for_fasta2a, framed=True)
-            request = request._replace(params=fasta2a.to_request(request.params))
-        elif is_older:
-            version, wire_format = V03, legacy.rpc_response_format(request.id, operation)
+        request, version, wire_format = self._dialect(arrival, operation, request)
         try:
             params = await self._params(operation, request, version, body)
             check_version(scope, version)
@@ -82,13 +75,7 @@ class JsonRpc:
             return
         try:
             if operation.kind == "card":
-                translated = version == V10 and await self._cards.fetch_translated(
-                    scope, JSONRPC, params.get("tenant", "")
-                )
-                if translated:
-                    await respond(send, 200, wire_format.enclose(translated))
-                else:
-                    await self._extended_card(scope, receive, body, request.id, send)
+                await self._extended_card(arrival, body, request.id, version, params, receive, send)
             else:
                 route = Route(JSONRPC, version, quote(arrival.at_agent["path"], PATH_CHARACTERS))
                 call = arrival.call(params, body, self._cards.tenant(JSONRPC, scope["path"]), route, version)
@@ -96,6 +83,19 @@ class JsonRpc:
                 await self._answers.respond(operation, call, wire_format, receive, send)
         except Exception as error:  # noqa: BLE001 - a client is always answered
             await self._answers.refuse(error, wire_format, send)
+
+    def _dialect(
+        self, arrival: Arrival, operation: Operation, request: envelope.Request
+    ) -> tuple[envelope.Request, str, ResponseFormat]:
+        """Returns a request as it is to be read, its A2A version, and the format of its answers."""
+        wire_format = envelope.response_format(request.id)
+        if request.method not in METHODS:
+            return request, V10, wire_format
+        if arrival.place or self._cards.legacy_declared or not _is_from_fasta2a(request):
+            return request, V03, legacy.rpc_response_format(request.id, operation)
+        # Its client reads nothing but SSE frames from a stream, so errors are framed too.
+        wire_format = wire_format._replace(convert=_for_fasta2a, framed=True)
+        return request._replace(params=fasta2a.to_request(request.params)), V10, wire_format
 
     async def _params(self, operation: Operation, request: envelope.Request, version: str, body: bytes) -> Json:
         """Returns the checked parameters of a request, in 1.0.
@@ -109,9 +109,20 @@ class JsonRpc:
             raise A2AFault("InvalidParams", "params must be an object")
         return normalise_request(operation.name, request.params)
 
-    async def _extended_card(
-        self, scope: Scope, receive: Receive, body: bytes, id_text: bytes, send: Send
+    async def _extended_card(  # noqa: PLR0913, PLR0917
+        self,
+        arrival: Arrival,
+        body: bytes,
+        id_text: bytes,
+        version: str,
+        params: Json,
+        receive: Receive,
+        send: Send,
     ) -> None:
+        scope, tenant = arrival.scope, params.get("tenant", "")
+        if version == V10 and (translated := await self._cards.fetch_translated(scope, JSONRPC, tenant)):
+            await respond(send, 200, envelope.response_format(id_text).enclose(translated))
+            return
         answer, value = await self._cards.proxy_extended_card(scope, receive, body)
         if not isinstance(value, dict) or not {"result", "error"} & value.keys():
             raise unusable_card_error(answer.status)
