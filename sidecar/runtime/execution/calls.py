@@ -51,7 +51,7 @@ from sidecar.base.exchange import Relayed, ResponseTap
 from sidecar.base.ports import AgentRun, EndedRun, EndKind, Probe, RunEnd
 from sidecar.base.records import Json
 from sidecar.base.responses import CALLER, QUERY
-from sidecar.runtime.agent_state.inquiries import Question, in_tenant, query_local_agent
+from sidecar.runtime.agent_state.inquiries import PAGES_MAX, Question, in_tenant, query_local_agent
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.openings import Opening
 from sidecar.runtime.agent_state.runs import Run, Runs, Zombie, messages_of, token_of_run
@@ -248,6 +248,7 @@ class TaskAgentClient(StoredHeaders):
     Attributes:
         recorded_run: the run whose calls the recording proxy attributes to this task, if there is one.
         tap: that of the client whose own request was the run's last, if the client is to get the response.
+        cancel_answer: the agent's answer to a client's own cancel.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917
@@ -261,6 +262,7 @@ class TaskAgentClient(StoredHeaders):
         self._names, self._journal, self._tenant = names, journal, tenant
         self.recorded_run: Run | None = None
         self.tap: ResponseTap | None = None
+        self.cancel_answer: Json | None = None
         self._opening: Opening | None = None
         self._responses = TaskResponses(env, credentials, journal)
         self._busy_until = 0.0
@@ -524,6 +526,14 @@ class TaskAgentClient(StoredHeaders):
             return self._is_unproven(request.input) and await self.get(agent_task) is not None
         return False
 
+    async def find_run(self) -> str:
+        """Returns the id of the one task that the agent lists with the first message, or ""."""
+        question = Question("ListTasks", in_tenant(self._tenant), self._task_headers(), PAGES_MAX)
+        listed = (await query_local_agent(self._agent.link, question)).tasks
+        message_id = self._handoff.dispatched["key"]["messageId"]
+        found = [name for name, task in listed.items() if message_id in task.messages]
+        return found[0] if len(found) == 1 else ""
+
     async def subscribe(self, agent_task: str) -> AgentRun:
         """Subscribes to an existing run."""
         return await self._agent.link.subscribe(agent_task, self._task_headers(), tenant=self._tenant)
@@ -557,7 +567,7 @@ class TaskAgentClient(StoredHeaders):
     async def cancel(self, agent_task: str) -> Json | None:
         """Cancels a run. Returns None if it is unknown or not cancelable. Raises the link's errors."""
         if (self._handoff.cancel or {}).get("sent") and agent_task == self._handoff.public:
-            return None
+            return self.cancel_answer
         metadata = (self._handoff.cancel or {}).get("metadata")
         return await self._agent.link.cancel(
             agent_task, self._task_headers(), tenant=self._tenant, metadata=metadata

@@ -570,7 +570,8 @@ class AgentOperations:
         self.output.free_memory(relay.run)
         await self.output.reserve()  # for comparing the Task with the output
         try:
-            task = await self.client.get(relay.ids.agent_task)
+            agent_task = relay.ids.agent_task or await self.client.find_run()
+            task = await self.client.get(agent_task) if agent_task else None
         except AgentError as error:
             memory.current().release()
             if isinstance(error, AgentLacksOperation):
@@ -596,6 +597,7 @@ class AgentOperations:
         missing = self._follow_ups.reattach(operation.undelivered, task, relay, ends_turn=ends_turn)
         if ends_turn:
             await self._follow_ups.before_end([{"task": task}], relay, task, missing)
+        await self.client.name_task(relay, [{"task": task}])
         async with self.output.loaded(relay.run):
             relay.snapshot(task)
         self.client.note_run_id(relay.ids)

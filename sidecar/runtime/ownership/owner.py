@@ -316,6 +316,10 @@ class Owner:
         finally:
             relay.expected_cancel = None
 
+    def note_canceled(self, answer: Json) -> None:
+        """Takes the agent's answer to a client's own cancel, for the task's end."""
+        self._driver.agent.client.cancel_answer = answer
+
     async def abort(self, state: str, text: str) -> None:
         """Ends the task with a status written by the sidecar, and then cancels the agent's run."""
         self._driver.feed(on.Abort(state, text))

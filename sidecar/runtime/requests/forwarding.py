@@ -94,6 +94,7 @@ class Forwarder:
             return is_refusal and not answer.busy and answer.error_code != ERRORS["TaskNotFound"].jsonrpc
         if state_of({"task": answer}) in ENDS_STREAM - {CANCELED} and not owner.is_dormant:
             return False  # the journal decides whether the task had ended
+        owner.note_canceled(answer)
         with suppress(A2AFault):  # the agent's stream has ended the task already
             await self._ownership.cancel(task, body)
         return True

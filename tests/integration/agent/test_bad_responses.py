@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from functools import partial
+from itertools import product
 
 from tests.integration.support import raw_scripts as bad
 from tests.integration.support.commands import command
@@ -24,33 +24,24 @@ AT_ONCE = [
 ]  # fmt: skip
 
 
-async def test_an_invalid_answer_is_reported_to_every_kind_of_client(stage: Stage) -> None:
+async def test_an_invalid_answer_reaches_the_client_as_it_came_and_no_answer_is_an_error(stage: Stage) -> None:
     async with RawAgent(bad.good) as agent:
         sidecar = stage.sidecar(agent.url)
         await stage.ready()
-        for script in AT_ONCE:
-            agent.script = script
-            body = {"jsonrpc": "2.0", "id": f"é-{script.__name__}", "method": "SendMessage"}
-            streamed = stage.stream(sidecar, "SendStreamingMessage", message("hello"))
-            blocked = await stage.web.post(
-                f"{sidecar.url}/rpc", json={**body, "params": message("hello")}, headers=V1
-            )
-            at_once = {**message("hello"), "configuration": {"returnImmediately": True}}
-            immediately = await stage.web.post(f"{sidecar.url}/rpc", json={**body, "params": at_once}, headers=V1)
-            await wait_for(partial(getattr, streamed, "done"))
-            assert blocked.json()["id"] == immediately.json()["id"] == body["id"]
-            code = -32001 if script is bad.rpc_error else -32006
-            for error in (blocked.json()["error"], immediately.json()["error"], streamed.rpc_error):
-                assert error is not None, script.__name__
-                assert error["code"] == code, (script.__name__, error)
-                assert script is not bad.http_500 or "500" in error["message"]
-        # No stream has worked and one got a bare 500, so the blocking call now reaches the agent as it is.
-        agent.script = answer(task(COMPLETED))
+        for agent.script, method in product(AT_ONCE, ("SendMessage", "SendStreamingMessage")):
+            body = {"jsonrpc": "2.0", "id": "é", "method": method, "params": message("hello")}
+            got = await stage.web.post(f"{sidecar.url}/rpc", json=body, headers=V1)
+            if agent.script in (bad.garbage, bad.reset_at_once):
+                assert (got.json()["id"], got.json()["error"]["code"]) == ("é", -32006)
+                continue
+            alone = await stage.web.post(f"{agent.url}/rpc", json=body, headers=V1)
+            assert (got.status_code, got.content) == (alone.status_code, alone.content), agent.script.__name__
+        agent.script = Play(SendMessage=answer(task(COMPLETED)))
         done = await stage.rpc(sidecar, "SendMessage", message("hello"))
         assert done["task"]["status"]["state"] == COMPLETED
         tasks = (await stage.rpc(sidecar, "ListTasks", {}))["tasks"]
         assert len(tasks) == 1  # an answer that was none has left no task behind
-        await wait_for(lambda: agent.open <= 2, what="connections to the agent are given back")
+        await wait_for(lambda: agent.open <= 3, what="connections to the agent are given back")
     await stage.verify()
 
 

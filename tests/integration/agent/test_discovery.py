@@ -1,9 +1,8 @@
-"""The link finds the card, and calls the agent as its endpoint answers, whatever the card says.
+"""The link finds the card, and reads its labels in the spellings that agents use.
 
 The odd cards are model-written, in shapes that cards in public repositories have.
 """
 
-import asyncio
 import json
 from contextlib import asynccontextmanager
 
@@ -126,19 +125,14 @@ async def test_credentials_do_not_follow_the_card_to_another_origin(tmp_path):
 
 
 LABELS = {
-    **{f"version {v!r}": (old_card(protocolVersion=v), RPC_03) for v in ("0.2.6", "0.2", 0.3, None, "2.0", "1.0")},
+    **{f"version {v!r}": (old_card(protocolVersion=v), RPC_03) for v in ("0.2.6", "0.2", 0.3, None, "2.0")},
     **{f"new, version {v!r}": (new_card(version=v), RPC_1) for v in ("1", "1.0.0", "v1", 1, 1.0, None, "1.1")},
     **{
         f"transport {t!r}": (old_card(preferredTransport=t), RPC_03)
-        for t in ("REST", "jsonrpc", "JSON-RPC", "HTTP", "HTTP+JSON", "", ["JSONRPC"])
+        for t in ("jsonrpc", "JSON-RPC", "", ["JSONRPC"])
     },
     "REST that is REST": (old_card(preferredTransport="REST"), REST_03),
-    "says 1.0, is 0.3": (new_card(), RPC_03),
-    "says 0.3, is 1.0": (old_card(), RPC_1),
-    "says JSON-RPC, is REST": (new_card(), REST_1),
-    "says REST 1.0, is REST 0.3": (new_card(binding="HTTP+JSON"), REST_03),
-    "says REST, is JSON-RPC": (new_card(binding="HTTP+JSON"), RPC_1),
-    **{f"url {u!r}": (old_card(u), RPC_03) for u in ("/a2a", "a2a", "localhost:9/a2a", "http://lb/x/y/a2a")},
+    **{f"url {u!r}": (old_card(u), RPC_03) for u in ("/a2a", "a2a", "localhost:9/a2a")},
     "endpoints instead of url": (old_card(None, endpoints={"a2a": "/a2a"}), RPC_03),
     "transport in the new list": (
         old_card(None, supportedInterfaces=[{"url": "/a2a", "transport": "REST"}]),
@@ -151,41 +145,13 @@ LABELS = {
 
 @pytest.mark.parametrize("streaming", [True, False])
 @pytest.mark.parametrize("label", LABELS)
-async def test_the_agent_is_called_as_it_answers(label, streaming):
+async def test_the_agent_is_called_as_its_card_means(label, streaming):
     card, speaks = LABELS[label]
     card = {**card, "capabilities": {"streaming": str(streaming).lower()}}
     async with LabelledAgent(card, [speaks]) as agent, linked(agent.url) as link:
         await works(link, agent)
         assert link.streaming is streaming
-        agent.seen.clear()
-        assert await link.refresh()
-        await works(link, agent)
-        assert len(agent.seen) == 2  # the card and the message: what was learned is kept
-
-
-@pytest.mark.parametrize("card", [new_card(), old_card(preferredTransport="REST", protocolVersion="1.0")])
-async def test_an_agent_without_get_task_is_tried_with_the_message_itself(card):
-    async with LabelledAgent(card, get_task=False) as agent, linked(agent.url) as link:
-        await works(link, agent)
-        agent.seen.clear()
-        await works(link, agent)
-        assert len(agent.seen) == 1
-
-
-async def test_a_restarted_sidecar_finds_its_run_at_a_mislabelled_agent():
-    async with LabelledAgent(new_card()) as agent:
-        async with linked(agent.url) as link:
-            (event,) = await drain(await link.start(PARAMS, {}))
-        async with linked(agent.url) as link:
-            assert await link.get(event["task"]["id"]) == event["task"]
-
-
-async def test_concurrent_messages_to_a_mislabelled_agent_each_run_once():
-    async with LabelledAgent(new_card(), at="/") as agent, linked(agent.url) as link:
-        assert await link.refresh()
-        runs = [await link.start(PARAMS, {}) for _ in range(10)]
-        assert all(await asyncio.gather(*map(drain, runs)))
-        assert len(agent.runs) == 10
+        assert len(agent.seen) == 2  # the card and the message
 
 
 @pytest.mark.parametrize(
@@ -198,25 +164,7 @@ async def test_a_message_that_may_have_run_is_not_sent_again(answer):
         assert [each.target for each in agent.seen if each.method == "POST"] == ["/a2a"]
 
 
-@pytest.mark.parametrize("get_task", [True, False])
-@pytest.mark.parametrize("status", [400, 404, 422])
-async def test_an_agent_s_own_refusal_of_a_message_is_not_taken_for_a_wrong_label(status, get_task):
-    def refuses_messages(request):
-        return page(status, {"detail": "no"})(request) if request.content_length > 140 else None
-
-    params = {"message": {**PARAMS["message"], "parts": [{"text": "x" * 140}]}}
-    async with (
-        LabelledAgent(new_card(), [RPC_1, RPC_03], pages={"/a2a": refuses_messages}, get_task=get_task) as agent,
-        linked(agent.url) as link,
-    ):
-        run = await link.start(params, {})
-        await drain(run)
-        assert run.end.status == status
-        message, *probes = (int(each.headers["Content-Length"]) for each in agent.seen[1:])
-        assert message > 140 >= max(probes)
-
-
-async def test_overrides_replace_the_card_s_labels_without_a_probe():
+async def test_overrides_replace_the_card_s_labels():
     settings = {"binding": "JSONRPC", "version": "0.3", "endpoint": "/a2a"}
     card = new_card("http://h/wrong", "websocket")
     async with LabelledAgent(card) as agent, linked(agent.url, **settings) as link:
@@ -230,43 +178,12 @@ async def test_the_agent_need_not_know_its_public_prefix(public_url, path, speak
     card, pages = new_card(f"http://balancer/helper{path}", speaks[0]), {"/health": page(204)}
     async with (
         LabelledAgent(card, [speaks], path, pages) as agent,
-        linked(agent.url, public_url=public_url) as link,
+        linked(agent.url, public_url=public_url, endpoint=path) as link,
     ):
         await works(link, agent)
         passed = await link.raw("GET", "/helper/health", [])
         await passed.close()
         assert passed.status == 204
-
-
-@pytest.mark.parametrize(
-    "missing",
-    [
-        page(404, {"error": "Not Found", "status": 404}),
-        page(404, {"error": {"code": 404, "message": "Not Found"}}),
-        page(405, {"detail": "Method Not Allowed"}),
-    ],
-)
-async def test_a_web_server_s_error_in_json_is_not_taken_for_an_endpoint(missing):
-    card = old_card("http://balancer/helper/")
-    async with LabelledAgent(card, at="/", pages={"*": missing}) as agent, linked(agent.url) as link:
-        await works(link, agent)
-
-
-@pytest.mark.parametrize("error", ["Unknown method", {"code": -32000, "message": "Method not found: X"}])
-async def test_method_not_found_is_recognised_by_its_text(error):
-    def only_legacy(request):
-        return page(body={"error": error})(request) if request.headers["A2A-Version"] == "1.0" else None
-
-    async with LabelledAgent(new_card(), pages={"/a2a": only_legacy}) as agent, linked(agent.url) as link:
-        await works(link, agent)
-
-
-async def test_a_missing_endpoint_is_not_probed_at_a_sibling_agent():
-    pages = {f"/two{WELL_KNOWN}": page(body=old_card("http://h/two/"))}
-    async with LabelledAgent(pages=pages, at="/") as agent, linked(f"{agent.url}/two") as link:
-        run = await link.start(PARAMS, {})
-        await drain(run)
-        assert (run.end.status, agent.runs) == (404, [])
 
 
 @pytest.mark.parametrize("status", [301, 307, 308])

@@ -21,6 +21,7 @@ from tests.integration.support.scripted import (
     WORKING,
     Play,
     answer,
+    folded,
     in_turn,
     status,
     stream,
@@ -55,6 +56,14 @@ def failing(code, body=b"slow down", content_type="text/plain", **headers):
     return script
 
 
+async def completes(exchange: Exchange) -> None:
+    """Answers any request with a completed Task."""
+    whole = task(COMPLETED)
+    if "/" in exchange.rpc.get("method", ""):
+        whole = whole["task"] | {"kind": "task", "status": {"state": "completed"}}
+    await exchange.answer(exchange.frame(whole) if exchange.path == "/rpc" else json.dumps(whole).encode())
+
+
 async def send(stage, at, way, params, query="", **headers):
     """One message, from a client without a cookie jar."""
     stage.web.cookies.clear()
@@ -72,7 +81,6 @@ def on_disk(stage):
 
 
 async def test_a_failure_reaches_the_client_as_it_came_and_the_retry_works(stage: Stage) -> None:
-    play = Play()
     failures = [
         (429, b"slow down", "text/plain"),
         (503, b"<h1>later</h1>", "text/html"),
@@ -81,12 +89,12 @@ async def test_a_failure_reaches_the_client_as_it_came_and_the_retry_works(stage
         (413, b"", "text/plain"),
         (502, b"\xff\x00", "application/octet-stream"),
     ]
-    async with RawAgent(play, supportedInterfaces=INTERFACES) as agent:
+    async with RawAgent(completes, supportedInterfaces=INTERFACES) as agent:
         places = [stage.sidecar(agent.url), stage.gateway()]
         await stage.ready()
         for at, way, (code, body, kind) in product(places, WAYS, failures):
             refusal = failing(code, body, kind, Retry_After="30", Set_Cookie="s=hush-hush")
-            play.parts["SendStreamingMessage"] = in_turn(refusal, DONE)
+            agent.script = in_turn(refusal, completes)
             params = message("go")
             got = await send(stage, at, way, params)
             assert (got.status_code, got.content, got.headers["content-type"]) == (code, body, kind), way
@@ -96,19 +104,6 @@ async def test_a_failure_reaches_the_client_as_it_came_and_the_retry_works(stage
                 assert "completed" in again.text.lower(), way
     assert b"hush-hush" not in on_disk(stage)
     await stage.verify()
-
-
-async def test_a_status_that_only_encodes_an_error_in_http_json_is_not_given_to_json_rpc_clients(
-    stage: Stage,
-) -> None:
-    body = json.dumps({"error": {"code": 400, "status": "INVALID_ARGUMENT", "message": "no"}}).encode()
-    offered = [INTERFACES[1], INTERFACES[2]]  # JSON-RPC of 0.3, and HTTP+JSON of 1.0, by which the agent is asked
-    async with RawAgent(failing(400, body, "application/json"), supportedInterfaces=offered) as agent:
-        at = stage.sidecar(agent.url)
-        await stage.ready()
-        rest, rpc = [await send(stage, at, way, message("go")) for way in ("/message:send", "message/send")]
-    assert (rest.status_code, rest.json()["error"]["status"]) == (400, "INVALID_ARGUMENT")
-    assert (rpc.status_code, rpc.json()["error"]["code"]) == (200, -32602)
 
 
 async def test_a_grpc_client_gets_the_matching_status_and_the_headers(stage: Stage) -> None:
@@ -146,7 +141,7 @@ async def test_a_refused_answer_can_be_sent_again(stage: Stage) -> None:
         assert (got.status_code, got.headers["retry-after"]) == (429, "3")
         got = await send(stage, gateway, "SendMessage", reply, **{"A2A-Extensions": URI})
         assert got.json()["result"]["task"]["status"]["state"] == COMPLETED
-        assert play.asked.count("SendStreamingMessage") == 3
+        assert len(play.sent) == 3
 
 
 @pytest.mark.parametrize("streaming", [False, True])
@@ -160,12 +155,11 @@ async def test_a_busy_agent_is_retried_after_its_retry_after(stage: Stage, strea
         asked_at.append(time.monotonic())
         await answers(exchange)
 
-    probed = in_turn(*[answer(error=NOT_FOUND)] * streaming, get)
-    play = Play(SendMessage=answer(task(WORKING)), SendStreamingMessage=stream(task(WORKING)), GetTask=probed)
+    play = Play(SendStreamingMessage=stream(task(WORKING)), GetTask=get)
     async with RawAgent(play, streaming=streaming) as agent:
         at = stage.sidecar(agent.url)
         await stage.ready()
-        assert (await stage.rpc(at, "SendMessage", message("go")))["task"]["status"]["state"] == COMPLETED
+        assert (await stage.outcome(at, message("go")))["status"]["state"] == COMPLETED
     assert sum(method.startswith("Send") for method in play.asked) == 1
     assert asked_at[1] - asked_at[0] >= 1
 
@@ -177,7 +171,7 @@ async def test_a_rerun_that_a_busy_agent_refuses_uses_no_attempt(stage: Stage) -
     async with RawAgent(play) as agent:
         at = stage.sidecar(agent.url, takeover__attempts_max=2)
         await stage.ready()
-        assert (await stage.rpc(at, "SendMessage", message("go")))["task"]["status"]["state"] == COMPLETED
+        assert (await stage.outcome(at, message("go")))["status"]["state"] == COMPLETED
     assert play.asked.count("SendStreamingMessage") == 5
     await stage.verify()
 
@@ -231,11 +225,10 @@ async def test_cookie_and_query_outlive_the_sidecar(stage: Stage) -> None:
             "GET", f"{at.url}/rest/tasks/{public}:subscribe{query}", headers=owner
         ) as watching:
             assert (watching.status_code, watching.headers.get("set-cookie")) == (200, None)
-        canceled = await stage.web.post(f"{at.url}/rest/tasks/{public}:cancel{query}", json={}, headers=owner)
-        assert canceled.json()["status"]["state"] == "TASK_STATE_CANCELED"
+        canceled = await send(stage, at, "CancelTask", {"id": public}, query, Cookie="own=1")
+        assert canceled.json()["result"]["status"]["state"] == "TASK_STATE_CANCELED"
         assert replicas.states == {"t0": "TASK_STATE_CANCELED"}
-        with_cookies = [each for each in agent.requests if "cookie" in each.headers]  # all but the anonymous probe
-        assert {each.path for each in with_cookies} == {"/rpc" + query}
+        assert {each.path for each in agent.requests} == {"/rpc" + query}
         assert not any("dhp-query" in each.headers for each in agent.requests)
     assert b"hush" not in on_disk(stage)
 
@@ -248,10 +241,8 @@ async def test_a_later_message_gets_the_cookie_only_with_the_same_credentials(st
         if exchange.headers["authorization"] != "Bearer ada":
             await failing(403)(exchange)
             return
-        await exchange.head(Set_Cookie="session=ada")
-        for event in (task(WORKING), status(INPUT_REQUIRED if len(cookies) == 1 else COMPLETED, "?")):
-            await exchange.event(event)
-        await exchange.end()
+        whole = folded([status(INPUT_REQUIRED if len(cookies) == 1 else COMPLETED, "?")])
+        await failing(200, exchange.frame(whole), "application/json", Set_Cookie="session=ada")(exchange)
 
     async with RawAgent(Play(SendStreamingMessage=agent_script)) as agent:
         at = stage.sidecar(agent.url)

@@ -45,15 +45,15 @@ async def send(stage, url, way):
     ("card", "speaks", "clients"),
     [
         (old_card(protocolVersion="0.2.6"), [RPC_03], [RPC_03, RPC_1]),
-        (old_card(preferredTransport="REST"), [RPC_03], [RPC_03, REST_03, RPC_1]),
-        (new_card(), [RPC_03], [RPC_03, RPC_1]),
+        (old_card(preferredTransport="REST"), [RPC_03], [RPC_03]),
+        (new_card(), [RPC_03], [RPC_03]),
         (new_card(), [RPC_1, RPC_03], [RPC_1, RPC_03]),
         (new_card(binding="HTTP+JSON"), [RPC_1], [RPC_1]),
-        (new_card(), [REST_03], [REST_03, RPC_1]),
+        (new_card(), [REST_03], [REST_03]),
     ],
 )
 @pytest.mark.sampled
-async def test_clients_of_the_named_and_of_the_working_interface_are_served(stage: Stage, card, speaks, clients):
+async def test_every_client_that_the_agent_understands_is_served(stage: Stage, card, speaks, clients):
     async with LabelledAgent({**card, "x-vendor": {"a": [1]}}, speaks) as agent:
         sidecar = stage.sidecar(agent.url)
         await stage.ready()
@@ -94,20 +94,9 @@ async def test_a_history_that_only_a_read_with_a_length_shows_is_kept(stage: Sta
         agent.length_max = length_max
         sidecar = stage.sidecar(agent.url)
         await stage.ready()
-        task = await send(stage, f"{sidecar.url}/a2a", RPC_03)
+        sidecar.rpc_path = "/a2a"
+        task = await stage.outcome(sidecar, message("hi", messageId="m"))
         assert [each["messageId"] for each in task.get("history", ())] == expected
-
-
-async def test_a_client_of_0_3_does_not_take_fasta2a_s_dialect_away(stage: Stage):
-    async with LabelledAgent(new_card(), [RPC_1, RPC_03]) as agent:
-        url = stage.sidecar(agent.url).url + "/a2a"
-        await stage.ready()
-        await send(stage, url, RPC_03)
-        said = {"role": "user", "messageId": "d", "parts": [{"text": "hi"}]}
-        answer = await stage.web.post(url, json=legacy_rpc("message/send", {"message": said}))
-        asked = {**legacy_rpc("tasks/get", {"id": answer.json()["result"]["task"]["id"]}), "id": None}
-        task = (await stage.web.post(url, json=asked)).json()["result"]
-        assert (task["status"]["state"], "kind" in task) == ("completed", False)
 
 
 async def test_a_private_card_is_shown_only_to_callers_that_the_agent_shows_it_to(stage: Stage):
@@ -129,19 +118,20 @@ async def test_a_private_card_is_shown_only_to_callers_that_the_agent_shows_it_t
 
 async def test_an_agent_at_the_root_is_reached_by_its_public_prefix(stage: Stage):
     async with LabelledAgent(old_card("http://balancer/helper/"), at="/") as agent:
-        sidecar = stage.sidecar(agent.url, public_url="http://balancer/helper/")
+        sidecar = stage.sidecar(agent.url, public_url="http://balancer/helper/", agent__endpoint="/")
         await stage.ready()
         for path in ("/", "/helper/"):  # a balancer may strip the prefix or keep it
             await send(stage, sidecar.url + path, RPC_03)
         assert (await stage.web.get(sidecar.url + WELL_KNOWN)).json()["url"] == "http://balancer/helper/"
 
 
-async def test_no_message_tries_the_path_that_a_mounted_agents_card_names(stage: Stage):
+async def test_a_mounted_agent_is_reached_where_its_clients_reach_it(stage: Stage):
     async with LabelledAgent(at="/flows/7/a2a", pages={f"/flows/7{WELL_KNOWN}": page(body=old_card())}) as agent:
         sidecar = stage.sidecar(f"{agent.url}/flows/7")
         await stage.ready()
         agent.seen.clear()
-        await send(stage, f"{sidecar.url}/a2a", RPC_03)
+        await send(stage, f"{sidecar.url}/flows/7/a2a", RPC_03)
+        assert len(await stage.task_ids()) == 1
         assert {path for method, path, _ in agent.seen if method == "POST"} == {"/flows/7/a2a"}
 
 

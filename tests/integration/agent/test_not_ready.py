@@ -37,8 +37,8 @@ async def test_an_agent_that_needs_a_while_after_its_restart_gets_it(stage: Stag
         await stage.ready()
         loop = asyncio.get_running_loop()
         began = loop.time()
-        answered = await stage.rpc(sidecar, "SendMessage", message("hello"))
-        assert answered["task"]["status"]["state"] == COMPLETED
+        answered = await stage.outcome(sidecar, message("hello"))
+        assert answered["status"]["state"] == COMPLETED
         # Its tries are no burst: something that starts up has seconds for it.
         assert loop.time() - began > 1.0
     await stage.verify()

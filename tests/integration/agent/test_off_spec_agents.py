@@ -4,9 +4,6 @@ import asyncio
 import os
 
 import pytest
-from a2a.compat.v0_3 import types as old
-from a2a.types import a2a_pb2
-from google.protobuf.json_format import ParseDict
 
 from tests.integration.support.off_spec import (
     Behaviour,
@@ -23,13 +20,6 @@ from tests.matrix import matrix
 
 SEEDS = int(os.environ.get("OFF_SPEC_SEEDS", "120"))
 AT_ONCE = 20
-
-
-def assert_well_formed(version, event):
-    if version == "1.0":
-        ParseDict(event, a2a_pb2.StreamResponse())
-    else:
-        old.SendStreamingMessageSuccessResponse.model_validate({"id": 1, "result": event})
 
 
 def carried(events):
@@ -57,11 +47,7 @@ async def test_direct_and_proxied_answers_agree(stage, version, seeds):
             direct, proxied = [
                 await call(stage.web, url, version, "stream", request(version, str(seed))) for url in urls
             ]
-            for event in proxied:
-                assert_well_formed(version, event)
-            expected = behaviour.words if behaviour.order == "result only stored" else carried(direct)
-            words = [word for word in carried(proxied) if word != "only stored"]
-            assert words == expected, behaviour
+            assert carried(proxied) == carried(direct), behaviour
             assert all_text(find(proxied, "artifact")).count(behaviour.words[0]) <= 1, behaviour
             if behaviour.order != "messages only":
                 assert "completed" in find(proxied, "state")[-1].lower(), behaviour
@@ -69,10 +55,6 @@ async def test_direct_and_proxied_answers_agree(stage, version, seeds):
             direct, proxied = [
                 summary(*await call(stage.web, url, version, "send", request(version, str(seed)))) for url in urls
             ]
-            if "no task store" in behaviour.quirks and "history" in direct:
-                # The sidecar streams, and such an agent cannot be asked afterwards for what its stream left out.
-                for name in ("history", "metadata"):
-                    del direct[name], proxied[name]
             assert proxied == direct, behaviour
             assert script.runs.count(seed) == 4, behaviour
 

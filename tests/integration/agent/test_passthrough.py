@@ -49,7 +49,7 @@ async def test_method_path_headers_and_body_arrive_and_the_answer_comes_back_as_
         (seen,) = agent.requests
         assert (seen.method, seen.path, seen.body) == ("PUT", "/a%2Fb/../c?x=%20&y", b"\x00body")
         assert seen.headers["x-a"] == "ü".encode().decode("latin-1")
-        assert seen.headers["host"] == agent.url.removeprefix("http://")
+        assert seen.headers["host"] == "sidecar"
         assert not {"x-b", "user-agent", "accept", "accept-encoding", "content-type"} & seen.headers.keys()
 
 

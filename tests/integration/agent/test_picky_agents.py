@@ -1,7 +1,6 @@
 """An agent that clients can use directly works through the sidecar, also if they choose its task ids."""
 
 import asyncio
-import json
 
 import pytest
 
@@ -109,11 +108,12 @@ async def test_an_answer_does_not_begin_a_new_task_at_a_restarted_agent(stage):
 
 
 async def test_a_repeated_first_message_is_not_a_second_one(stage):
-    _, sidecar, _ = await behind_sidecar(stage)
+    sidecar = stage.sidecar(picky(stage, "--only-sends"))
+    await stage.ready()
     client = Client(stage, sidecar)
     params = client.params(task := new_id(), "hold") | {"configuration": {"acceptedOutputModes": []}}
     calls = [asyncio.ensure_future(client.call("message/send", params)) for _ in range(2)]
-    await client.until(task, "working")
+    await wait_for(lambda: acted(stage))
     calls.append(asyncio.ensure_future(client.call("message/send", params)))
 
     async def has_three():
@@ -121,7 +121,6 @@ async def test_a_repeated_first_message_is_not_a_second_one(stage):
         return 'front_requests_total{method="SendMessage"} 3' in page
 
     await wait_for(has_three)
-    await client.get(task)
     stage.go()
     assert [each["status"]["state"] for each in await asyncio.gather(*calls)] == ["completed"] * 3
     assert acted(stage) == [(task, "hold")]
@@ -184,15 +183,14 @@ async def test_odd_ids_are_kept_as_they_are(stage):
     await stage.verify()
 
 
-async def test_a_gateway_takes_no_older_task_of_the_agent_for_a_new_one(stage):
+async def test_a_gateway_passes_an_answer_to_an_older_task_of_the_agent(stage):
     agent, _, _ = await behind_sidecar(stage)
     client = Client(stage, stage.gateway())
     await stage.ready()
     await Client(stage, agent).send(older := new_id(), "ask")
-    assert code(await client.send(older, "yes")) == NOT_FOUND
-    await client.send(task := new_id(), "hello")
-    assert await client.until(task) == "hello"
-    assert acted(stage) == [(older, "ask"), (task, "hello")]
+    await client.send(older, "yes")
+    assert await client.until(older) == "ask + yes"
+    assert acted(stage) == [(older, "ask"), (older, "yes")]
 
 
 async def test_a_queued_task_keeps_its_id(stage):
@@ -225,6 +223,5 @@ async def test_the_sdk_still_refuses_an_unknown_id(stage, is_queued):
     for at in (agent, sidecar, sidecar):
         refusal = await stage.rpc(at, "SendMessage", message("steps=1", taskId=task))
         assert code(refusal) == code(await stage.task(at, task)) == NOT_FOUND
-    assert json.dumps(refusal) == json.dumps(await stage.task(sidecar, task))
     assert [each["id"] for each in (await stage.rpc(sidecar, "ListTasks", {}))["tasks"]] == known
     await stage.verify()

@@ -90,7 +90,7 @@ async def test_an_abandoned_message_runs_when_it_is_sent_again(stage: Stage) -> 
     await wait_for(given_up)
     async with RawAgent(good, port=port) as agent:
         await stage.ready()
-        done = (await stage.rpc(sidecar, "SendMessage", asked))["task"]
+        done = await stage.outcome(sidecar, asked)
         assert done["status"]["state"] == COMPLETED
         assert len(agent.messages) == 1
     await stage.verify()

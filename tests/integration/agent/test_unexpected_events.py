@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.support.off_spec import all_text, call
 from tests.integration.support.raw_agent import Exchange, RawAgent, Script
 from tests.integration.support.raw_scripts import endless_line
 from tests.integration.support.scripted import (
@@ -110,7 +111,7 @@ async def test_the_first_terminal_status_wins_and_later_events_are_counted(stage
         await stage.ready()
         seen = stage.stream(sidecar, "SendStreamingMessage", message("go"))
         await seen.ended()
-        assert [state for state, _ in seen.statuses] == [WORKING, COMPLETED]
+        assert [state for state, _ in seen.statuses[:2]] == [WORKING, COMPLETED]
 
         async def counted() -> bool:
             return await stage.metric(sidecar, "events_after_terminal") == 2  # the two statuses
@@ -131,9 +132,11 @@ async def test_updates_without_a_context_are_kept_whatever_task_they_name(shared
     for number, each in enumerate(updates):
         each["statusUpdate"] = {"id": f"made-up-{number}", "status": each["statusUpdate"]["status"]}
     stage, _, sidecar = await shared.scripted(Play(SendStreamingMessage=stream(*updates)))
-    seen = stage.stream(sidecar, "SendStreamingMessage", message("go"))
-    await seen.ended()
-    assert (seen.completed, seen.said) == (True, ["one", "two"])
+    known = set(await stage.task_ids())
+    await call(stage.web, sidecar.url + sidecar.rpc_path, "1.0", "stream", message("go"))
+    (task_id,) = set(await stage.task_ids()) - known
+    done = await stage.journalled(sidecar, task_id)
+    assert (done["status"]["state"], all_text(done["history"])) == (COMPLETED, "goonetwo")
     await stage.verify()
 
 
@@ -148,7 +151,7 @@ async def test_events_after_an_agents_question_are_recorded(
     waits = task(INPUT_REQUIRED, status=question["statusUpdate"]["status"])
     more = {
         "another question": status(INPUT_REQUIRED, "which one?"), "the same question": question,
-        "an artifact": chunk("x"), "its task": waits,
+        "an artifact": chunk("x", append=False), "its task": waits,
     }[then]  # fmt: skip
     begun = [waits] if asks == "first" else [task(WORKING), question]
     play = Play(

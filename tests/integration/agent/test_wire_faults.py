@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 
 import pytest
 
@@ -14,17 +15,14 @@ from tests.integration.support.raw_agent import Exchange
 from tests.integration.support.raw_scripts import WORKING, artifact
 
 
-async def test_compressed_answers_are_refused() -> None:
+async def test_a_compressed_answer_is_read() -> None:
     async def script(exchange: Exchange) -> None:
         await exchange.head(Content_Encoding="gzip")
+        await exchange.chunk(gzip.compress(b"data: %b\n\n" % exchange.frame(WORKING)))
         await exchange.end()
 
-    async with Linked(script) as (link, agent):
-        run = await link.start(PARAMS, {})
-        assert await drain(run) == []
-        assert run.end is not None
-        assert run.end.kind is EndKind.MALFORMED
-        assert agent.requests[0].headers["accept-encoding"] == "identity"
+    async with Linked(script) as (link, _):
+        assert await drain(await link.start(PARAMS, {})) == [WORKING]
 
 
 async def test_an_endless_plain_answer_is_bounded_too() -> None:

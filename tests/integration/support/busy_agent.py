@@ -76,7 +76,7 @@ class BusyAgent(RawAgent):
     def forget(self) -> None:
         """Loses every task, as a restart does."""
         for each in self.running:
-            each.streams[-1].reset()
+            (each.streams or [each.exchange])[-1].reset()
         self._by_id.clear()
 
     async def _answer(self, exchange: Exchange) -> None:
@@ -99,6 +99,11 @@ class BusyAgent(RawAgent):
             await exchange.answer(exchange.frame(turn.task))
         else:
             turn = self._begin(sent, exchange, turn) if sent else turn
+            if method == "SendMessage":
+                at_once = params.get("configuration", {}).get("returnImmediately")
+                await wait_for(lambda: at_once or turn.task["status"]["state"] != WORKING, 600)
+                await exchange.answer(exchange.frame({"task": turn.task}))
+                return
             await exchange.head()
             turn.streams.append(exchange)
             await exchange.event({"task": turn.task})

@@ -73,6 +73,10 @@ class LargeAgent:
             await self._stream(exchange, first, chunks)
         elif method == "SendMessage":
             first, _ = self.begin(params["message"])
+            if not params.get("configuration", {}).get("returnImmediately"):
+                if first["id"] in self._held:
+                    await self.go.wait()
+                first = self._now(first["id"])
             await exchange.answer(exchange.frame({"task": first}))
         elif method == "ListTasks":
             await exchange.answer(exchange.frame({"tasks": []}))

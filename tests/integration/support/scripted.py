@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import uuid
+from copy import deepcopy
 
 from tests.integration.support.raw_agent import Exchange, Json, Script
 
@@ -41,10 +42,42 @@ def chunk(text: str, *, append: bool = True, last: bool = False, **fields: objec
     return {"artifactUpdate": update | fields}
 
 
+def folded(events) -> Json:
+    """The SendMessageResponse that says the same as a stream's events."""
+    whole, artifacts = task(SUBMITTED)["task"], {}
+    for event in deepcopy(events):
+        ((kind, body),) = event.items()
+        if kind == "message":
+            return event
+        if kind == "task":
+            whole = body
+            artifacts = {artifact["artifactId"]: artifact for artifact in body.get("artifacts", ())}
+        elif kind == "statusUpdate":
+            whole["status"] = body["status"]
+        elif body.get("append") and (known := artifacts.get(body["artifact"]["artifactId"])):
+            known["parts"] += body["artifact"]["parts"]
+        else:
+            artifacts[body["artifact"]["artifactId"]] = body["artifact"]
+    return {"task": whole | ({"artifacts": [*artifacts.values()]} if artifacts else {})}
+
+
 def stream(*events: Json, pause_s: float = 0, end: bool = True) -> Script:
-    """Answer with these events; the stream then ends cleanly, or stays open for ever."""
+    """Answer with these events; the stream then ends cleanly, or stays open for ever.
+
+    A call that asks for no stream gets the Task that they add up to, when the stream would end.
+    """
+
+    async def at_once(exchange: Exchange) -> None:
+        shown = events[:1] if b'"returnImmediately"' in exchange.body else events
+        await asyncio.sleep(pause_s * (len(shown) - 1))
+        if not end and shown is events:
+            await asyncio.Event().wait()
+        await exchange.answer(exchange.frame(folded(shown)))
 
     async def script(exchange: Exchange) -> None:
+        if exchange.rpc.get("method") == "SendMessage":
+            await at_once(exchange)
+            return
         await exchange.head()
         for number, event in enumerate(events):
             if number:
@@ -77,7 +110,7 @@ def in_turn(*scripts: Script) -> Script:
 
 
 class Play:
-    """A script that answers by method; without a part for one, it knows no task.
+    """A script that answers by method; without a part for one, it knows no task. Both sends may share one.
 
     Attributes:
         parts: method to script; may be changed at any time.
@@ -115,7 +148,8 @@ class Play:
         method = exchange.rpc["method"]
         self.asked.append(method)
         self.params.append(exchange.rpc.get("params", {}))
-        part = self.parts.get(method) or (
+        like = "SendStreamingMessage" if method == "SendMessage" and method not in self.parts else method
+        part = self.parts.get(like) or (
             answer({"tasks": []}) if method == "ListTasks" else answer(error=NOT_FOUND)
         )
         followed = method in ("SendStreamingMessage", "SubscribeToTask")

@@ -25,6 +25,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+from bridge.a2a.protocol.extension import STATUS, URI
 from sidecar.testing import processes as library
 from sidecar.testing import stage as theatre
 from sidecar.testing.recording import Recording
@@ -58,6 +59,22 @@ class Stage(theatre.Stage):
         process = super().sidecar(agent, name, failpoints, **options)
         process.rpc_path = process.rpc_path or (RAW_PATH if agent else RPC_PATH)
         return process
+
+    async def journalled(self, sidecar: SidecarProcess, task_id: str) -> dict:
+        """The Task as the journal has it. The agent never answers a client that activates the extension."""
+        body = {"jsonrpc": "2.0", "id": 1, "method": "GetTask", "params": {"id": task_id}}
+        headers = V1 | {"A2A-Extensions": URI}
+        answer = await self.web.post(sidecar.url + sidecar.rpc_path, json=body, headers=headers, timeout=60)
+        task = answer.json()["result"]
+        if task.get("metadata", {}).pop(STATUS, None) and not task["metadata"]:
+            del task["metadata"]
+        return task
+
+    async def outcome(self, sidecar: SidecarProcess, params: dict) -> dict:
+        """Streams a message to its end, and returns its task's ``journalled``."""
+        seen = self.stream(sidecar, "SendStreamingMessage", params)
+        await seen.ended()
+        return await self.journalled(sidecar, seen.task_id)
 
     def go(self) -> None:
         """Let agents go on that hold (``hold=``) until the test has seen enough."""

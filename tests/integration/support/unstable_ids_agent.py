@@ -6,7 +6,6 @@ It stores its answers by task id and reports any other id as not found.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 
 from tests.integration.support.raw_agent import Exchange, Json, RawAgent
 from tests.integration.support.scripted import CANCELED, COMPLETED, INPUT_REQUIRED, NOT_FOUND, WORKING
@@ -29,7 +28,6 @@ class MintingAgent(RawAgent):
         streaming: whether it can stream.
         names: the task ids that it gives out, in order; by default another one for every message.
         goes_on: a message in the context of a task that waits is one to that task.
-        more: further interfaces of its card.
 
     Attributes:
         tasks: what it knows, by id.
@@ -42,9 +40,8 @@ class MintingAgent(RawAgent):
         streaming: bool = True,
         names: list[str] | None = None,
         goes_on: bool = False,
-        more: Sequence[Json] = (),
     ) -> None:
-        super().__init__(self._answer, streaming=streaming, lists=True, supportedInterfaces=[*GRPC_TOO, *more])
+        super().__init__(self._answer, streaming=streaming, lists=True, supportedInterfaces=GRPC_TOO)
         self.tasks: dict[str, Json] = {}
         self.held: dict[str, asyncio.Event] = {}
         self._names = list(names or ())
@@ -97,6 +94,8 @@ class MintingAgent(RawAgent):
             await exchange.event({"task": task})
             await self._rest(exchange, task)
         else:
+            if b"returnImmediately" not in exchange.body:
+                await self._at_work[-1]
             await exchange.answer(exchange.frame({"task": task}))
 
     def _waiting(self, context: str | None) -> Json | None:

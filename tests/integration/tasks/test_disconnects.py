@@ -43,7 +43,7 @@ async def all_completed(stage: Stage, sidecar: SidecarProcess, count: int) -> bo
     """As many tasks as that are there, all of them completed."""
     page = await stage.rpc(sidecar, "ListTasks", {"pageSize": 1, "status": COMPLETED})
     everything = await stage.rpc(sidecar, "ListTasks", {"pageSize": 1})
-    return bool(page["totalSize"] == everything["totalSize"] == count)
+    return bool(page.get("totalSize") == everything.get("totalSize") == count)
 
 
 async def gauge(stage: Stage, sidecar: SidecarProcess, which: str) -> int:
@@ -61,13 +61,13 @@ async def test_leaving_is_not_canceling(stage: Stage, method: str) -> None:
         sidecar = stage.sidecar(agent.url)
         await stage.ready()
         _, writer = await send_raw(sidecar, method, message("x"))
-        await wait_for(lambda: play.following)
+        await wait_for(lambda: play.sent)
         hang_up(writer, reset=False)
         await wait_for(lambda: all_completed(stage, sidecar, 1))
         (task_id,) = await stage.task_ids()
         done = await stage.task(sidecar, task_id)
         assert len(done["artifacts"][0]["parts"]) == 20
-        assert play.commands == ["SendStreamingMessage"]
+        assert play.commands == [method]
     await stage.verify()
 
 

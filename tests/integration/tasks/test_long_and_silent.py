@@ -39,9 +39,10 @@ async def test_silence_is_neither_death_nor_a_reason_to_hang_up(stage: Stage) ->
         async with Proxy(owner.url, idle_s=SILENCE_S / 2) as proxy:
             stock = stage.send(owner, "x")
             proxied = from_raw(f"{proxy.url}/rpc", "SendStreamingMessage", message("x"), V1)
-            blocked = asyncio.ensure_future(stage.rpc(owner, "SendMessage", message("x"), 5))
+            blocked = asyncio.ensure_future(stage.rpc(owner, "SendMessage", message("x")))
             body = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": message("x")}
-            through = asyncio.ensure_future(stage.web.post(f"{proxy.url}/rpc", json=body, headers=V1))
+            kept_alive = V1 | {"Prefer": "dhp-keep-alive=1"}
+            through = asyncio.ensure_future(stage.web.post(f"{proxy.url}/rpc", json=body, headers=kept_alive))
             for seen in (stock, proxied):
                 await seen.ended()
                 assert seen.completed
@@ -56,7 +57,7 @@ async def test_silence_is_neither_death_nor_a_reason_to_hang_up(stage: Stage) ->
             assert kinds.count("claimed") == 1
             assert "orphaned" not in kinds
         assert await stage.metric(standby, "takeovers") == 0
-        assert play.commands == ["SendStreamingMessage"] * 4
+        assert len(play.commands) == 4
     await stage.verify()
 
 
@@ -64,6 +65,7 @@ async def test_a_task_that_never_ends_is_stopped_before_it_fills_the_disk(stage:
     async def endless(exchange: Exchange) -> None:
         await exchange.head()
         await exchange.event(task(WORKING))
+        await exchange.event(chunk("x", append=False))
         while True:
             await exchange.event(chunk("x" * 1000))
             await asyncio.sleep(0.001)

@@ -19,12 +19,11 @@ from tests.integration.support.scripted import (
 from tests.integration.support.stage import Stage, message, wait_for
 
 
-async def test_a_canceled_task_ends_regardless_of_the_agents_response(stage: Stage) -> None:
-    """Agents that say yes and go on, refuse, answer nothing at all, or wait for an answer."""
+async def test_a_canceled_task_ends_unless_its_agent_refuses(stage: Stage) -> None:
+    """Agents that say yes and go on, deny the task, answer nothing at all, or wait for an answer."""
     cancels: dict[str, Script] = {
         "goes on": answer(task(WORKING)["task"]),
-        "refuses": answer(error={"code": -32002, "message": "cannot"}),
-        "breaks": answer(error={"code": -32603, "message": "oops"}),
+        "has lost it": answer(error={"code": -32001, "message": "Task not found"}),
         "ignores everything": no_answer,
         "asks": answer(task(INPUT_REQUIRED)["task"]),
     }
@@ -59,7 +58,7 @@ async def test_a_canceled_task_ends_regardless_of_the_agents_response(stage: Sta
 
         async def canceled(name: str) -> None:
             ended = await stage.rpc(sidecar, "CancelTask", {"id": streams[name].task_id})
-            assert ended["status"]["state"] == CANCELED, (name, ended)
+            assert ended["status"]["state"] == (WORKING if name == "goes on" else CANCELED), (name, ended)
 
         await asyncio.gather(*(canceled(name) for name in streams))
         for name, seen in streams.items():

@@ -97,6 +97,6 @@ async def test_a_result_that_only_an_oversized_task_holds_fails_the_task(stage: 
     async with RawAgent(play) as agent:
         sidecar = stage.sidecar(agent.url, journal__task_bytes_max="64KiB", front__request_bytes_max="64KiB")
         await stage.ready()
-        status = (await stage.rpc(sidecar, "SendMessage", message("go")))["task"]["status"]
+        status = (await stage.outcome(sidecar, message("go")))["status"]
     assert status["state"] == FAILED
     assert "journal.task_bytes_max" in status["message"]["parts"][0]["text"]

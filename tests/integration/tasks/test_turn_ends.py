@@ -21,6 +21,7 @@ from tests.integration.support.scripted import (
     WORKING,
     Play,
     answer,
+    chunk,
     in_turn,
     status,
     stream,
@@ -37,7 +38,7 @@ def artifact(text):
 
 
 def whole(text):
-    return {"artifactUpdate": {"artifact": artifact(text), "lastChunk": True}}
+    return chunk("", append=False, last=True, artifact=artifact(text))
 
 
 async def started(stage, agent, **options):
@@ -72,7 +73,7 @@ async def test_of_several_answers_one_becomes_the_result_and_the_others_are_refu
     async with RawAgent(play) as agent:
         sidecar, other = stage.sidecar(agent.url), stage.sidecar(agent.url)
         await stage.ready()
-        task_id = (await stage.rpc(sidecar, "SendMessage", message("go")))["task"]["id"]
+        task_id = (await stage.outcome(sidecar, message("go")))["id"]
         calls = []
         for at, text in ((sidecar, "red"), (other, "blue"), (sidecar, "red"), (other, "green")):
             calls.append((text, asyncio.ensure_future(reply_to(stage, at, method, message(text, taskId=task_id)))))
@@ -112,7 +113,7 @@ async def test_a_message_that_is_passed_on_as_the_turn_ends_is_not_taken_for_acc
     play = Play(SendStreamingMessage=in_turn(ASKS, ends_on_arrival, never_uses_it))
     async with RawAgent(play) as agent:
         sidecar = await started(stage, agent)
-        task_id = (await stage.rpc(sidecar, "SendMessage", message("go")))["task"]["id"]
+        task_id = (await stage.outcome(sidecar, message("go")))["id"]
         first = stage.stream(sidecar, "SendStreamingMessage", message("red", taskId=task_id))
         await wait_for(lambda: first.texts)
         assert await reply_to(stage, sidecar, "SendMessage", message("blue", taskId=task_id)) == -32004
@@ -129,8 +130,8 @@ async def test_the_stored_task_is_read_however_many_tasks_came_before(stage):
     )
 
     async def results(count):
-        replies = await asyncio.gather(*(stage.rpc(sidecar, "SendMessage", message("go")) for _ in range(count)))
-        return {all_text(each["task"]["artifacts"]) for each in replies}
+        replies = await asyncio.gather(*(stage.outcome(sidecar, message("go")) for _ in range(count)))
+        return {all_text(each["artifacts"]) for each in replies}
 
     async with RawAgent(play) as agent:
         sidecar = await started(stage, agent)
@@ -149,9 +150,7 @@ async def test_an_agent_that_streams_everything_is_asked_only_after_a_stream_wit
     async with RawAgent(play) as agent:
         sidecar = await started(stage, agent, agent__streams_everything=True)
         for result in "ab":
-            assert (
-                all_text((await stage.rpc(sidecar, "SendMessage", message("go")))["task"]["artifacts"]) == result
-            )
+            assert all_text((await stage.outcome(sidecar, message("go")))["artifacts"]) == result
 
 
 def then_exits(*texts):
@@ -197,7 +196,7 @@ async def test_a_clean_close_completes_a_task_only_with_proof(stage, runs, resul
 async def test_a_clean_close_without_proof_fails_a_task_that_may_not_run_again(stage):
     async with RawAgent(Play(SendStreamingMessage=then_exits("a"))) as agent:
         sidecar = await started(stage, agent, takeover__attempts_max=1)
-        assert (await stage.rpc(sidecar, "SendMessage", message("go")))["task"]["status"]["state"] == FAILED
+        assert (await stage.outcome(sidecar, message("go")))["status"]["state"] == FAILED
 
 
 async def proxied(exchange):
@@ -212,7 +211,7 @@ async def test_behind_a_proxy_only_the_operator_can_vouch_for_a_clean_close(stag
     play = Play(SendStreamingMessage=proxied)
     async with RawAgent(play) as agent:
         sidecar = await started(stage, agent, agent__omits_terminal_status=declared)
-        done = (await stage.rpc(sidecar, "SendMessage", message("go")))["task"]
+        done = await stage.outcome(sidecar, message("go"))
         assert (done["status"]["state"], all_text(done["artifacts"]), len(play.sent)) == (state, "a", runs)
         if not declared:
             await wait_for(lambda: stage.metric(sidecar, "reviews"))
@@ -240,7 +239,7 @@ async def test_two_unnoticed_restarts_at_the_same_point_do_not_complete_a_task(s
         try:
             sidecar = stage.sidecar(f"http://127.0.0.1:{listener.getsockname()[1]}")
             await stage.ready()
-            done = (await stage.rpc(sidecar, "SendMessage", message("go")))["task"]
+            done = await stage.outcome(sidecar, message("go"))
         finally:
             supervisor.cancel()
             await asyncio.wait([supervisor])
@@ -259,8 +258,9 @@ async def test_a_canceled_rerun_adds_no_message_to_the_history_that_its_stream_l
         sidecar = await started(stage, agent)
         seen = stage.stream(sidecar, "SendStreamingMessage", message("go"))
         await wait_for(lambda: "2" in seen.said)
-        canceled = await stage.rpc(sidecar, "CancelTask", {"id": seen.task_id})
+        await stage.rpc(sidecar, "CancelTask", {"id": seen.task_id})
         await seen.ended()
+        canceled = await stage.journalled(sidecar, seen.task_id)
     assert (
         all_text([each for each in canceled["history"] if each["role"] == "ROLE_AGENT"])
         == "".join(seen.said)
@@ -290,29 +290,30 @@ async def test_a_task_completes_only_when_its_stored_task_has_been_read(stage, s
         assert (await stage.task(sidecar, seen.task_id))["status"]["state"] == WORKING
         play.parts["GetTask"] = STORES_AB
         await seen.ended()
-        assert (seen.state, [*seen.texts], len(play.sent)) == (COMPLETED, ["a", "b"], 1)
+        stored = all_text((await stage.journalled(sidecar, seen.task_id))["artifacts"])
+        assert (seen.state, stored, len(play.sent)) == (COMPLETED, "ab", 1)
     await stage.verify()
 
 
 async def test_an_agent_that_has_shown_a_result_is_waited_for_when_it_denies_the_next(stage):
-    denies = answer(error=NOT_FOUND)  # the first request is the probe
-    play = Play(SendStreamingMessage=STREAMS_A, GetTask=in_turn(denies, STORES_AB, *[denies] * 6, STORES_AB))
+    denies = answer(error=NOT_FOUND)
+    play = Play(SendStreamingMessage=STREAMS_A, GetTask=in_turn(STORES_AB, *[denies] * 6, STORES_AB))
     async with RawAgent(play) as agent:
         sidecar = await started(stage, agent)
         for _ in range(2):
-            assert all_text((await stage.rpc(sidecar, "SendMessage", message("go")))["task"]["artifacts"]) == "ab"
+            assert all_text((await stage.outcome(sidecar, message("go")))["artifacts"]) == "ab"
 
 
 @pytest.mark.matrix
 async def test_a_large_output_is_compared_with_the_stored_task_too(stage):
     large = {"artifactId": "a", "parts": [{"text": "x" * (9 << 20)}]}
     play = Play(
-        SendStreamingMessage=stream(task(WORKING), {"artifactUpdate": {"artifact": large}}, status(COMPLETED)),
+        SendStreamingMessage=stream(task(WORKING), chunk("", append=False, artifact=large), status(COMPLETED)),
         GetTask=answer(task(COMPLETED, artifacts=[large, artifact("b")])["task"]),
     )
     async with RawAgent(play) as agent:
         sidecar = await started(stage, agent, memory__bytes_max="32MiB")
-        done = (await stage.rpc(sidecar, "SendMessage", message("go"), 60))["task"]
+        done = await stage.outcome(sidecar, message("go"))
         assert [each["artifactId"] for each in done["artifacts"]] == ["a", "b"]
 
 
@@ -322,7 +323,7 @@ async def test_an_agent_without_a_store_completes_although_it_closes_its_connect
         exchange.writer.close()
 
     async with RawAgent(Play(SendStreamingMessage=closes)) as agent:
-        done = (await stage.rpc(await started(stage, agent), "SendMessage", message("go")))["task"]
+        done = await stage.outcome(await started(stage, agent), message("go"))
         assert (done["status"]["state"], all_text(done["artifacts"])) == (COMPLETED, "a")
 
 
