@@ -565,6 +565,7 @@ def _not_accepted(run: Run, end: StreamEnd, facts: Facts, *, hidden: bool) -> St
         return _leave(run, RunPhase.DONE, _error_as_status(end.error))
     # The first run may have been left to this sidecar by the one that accepted the message.
     is_reply = end.agent_error is not None or (end.how is not Close.BROKEN and facts.attempts <= 1)
+    is_reply = is_reply and not (end.refuses_caller and facts.attempts > 1)  # the first run has spent them
     if not facts.was_queued and (request.kind is RequestKind.BEGIN or (is_reply and not facts.begun)):
         return _leave(run, RunPhase.DONE, do.ReplyError(end.error))
     if request.starts_run:

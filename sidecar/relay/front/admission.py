@@ -13,7 +13,7 @@ from sidecar.base.config.options import is_loopback
 from sidecar.base.errors import RequirementUnmet, RpcError
 from sidecar.base.ports import Observer
 from sidecar.base.responses import CALLER
-from sidecar.relay.front.asgi import Scope, client_address
+from sidecar.relay.front.asgi import Scope, client_address, header
 from sidecar.relay.front.auth import gateways
 from sidecar.relay.front.errors import unavailable
 from sidecar.relay.front.quotas import Quotas
@@ -71,6 +71,8 @@ class Admission:
             self._rewrite_headers(scope, caller)
         if (address := client_address(scope)) and not is_loopback(address):  # the agent sees only the sidecar's
             scope["headers"] = [*scope["headers"], (b"x-forwarded-for", address.encode())]
+        if scope.get("scheme") == "https" and header(scope, b"x-forwarded-proto") is None:
+            scope["headers"] = [*scope["headers"], (b"x-forwarded-proto", b"https")]
         quota = scope[QUOTA] = self._quotas.for_caller(caller)
         quota.request()
 

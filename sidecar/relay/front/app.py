@@ -107,7 +107,7 @@ class Front:
         try:
             await self._admission.admit(scope, public=preflight or (for_card and not self._agent.source.private))
             if preflight and self._admission.authenticates:
-                await self._origins.preflight(places.at_agent(scope), send)
+                await self._preflight(places, scope, send)
             else:
                 await self._route(places, scope, receive, send)
         except (RpcError, Overloaded) as error:
@@ -124,7 +124,7 @@ class Front:
         if places.may_be_a2a(method, path) and not is_another:
             await self._serve_listed(places, scope, receive, send)
         elif is_preflight(scope) and header(scope, b"origin") is not None and places.is_a2a_path(path):
-            await self._origins.preflight(places.at_agent(scope), send)
+            await self._preflight(places, scope, send)
         elif not self._admission.authenticates:
             await self._serve_unlisted(places, scope, receive, send)
         elif places.is_disguised_a2a(scope) and not is_another:
@@ -171,6 +171,11 @@ class Front:
             await self._rpc(self._arrival(places, scope, receive, plain, path), receive, send)
         else:
             await self._reverse_proxy.forward(places, scope, receive, plain)
+
+    async def _preflight(self, places: A2APaths, scope: Scope, send: Send) -> None:
+        """Answers a preflight, and caches the headers that the page's request will need if the agent dies."""
+        await self._cors_headers(places, {**scope, "method": header(scope, b"access-control-request-method")})
+        await self._origins.preflight(places.at_agent(scope), send)
 
     def _arrival(
         self, places: A2APaths, scope: Scope, receive: Receive, send: Send, unlisted: str | None = None

@@ -194,7 +194,8 @@ class CardCache:
 
     def url_rewriter(self, scope: Scope, origin: str) -> addresses.UrlRewriter:
         """Returns the address rewriter for this client. ``origin`` is that of the server that answered."""
-        own = [origin, self._agent_url, *addresses.http_urls(self._card)]
+        by_host = f"http://{header(scope, b'host')}"  # the agent is sent the client's Host, and may ignore its TLS
+        own = [origin, self._agent_url, by_host, *addresses.http_urls(self._card)]
         return addresses.UrlRewriter(self._base(scope), own)
 
     def rewrite_proxied(self, scope: Scope, origin: str, card: Json) -> Json:

@@ -1,8 +1,7 @@
 """Push notification configurations (webhook receivers): the implementation of ``ports.PushConfigs``.
 
 The task's owner journals each change, and the client is answered after the commit, so webhooks survive a takeover.
-Each URL is checked first, so that it cannot point into the private network. Webhooks that an agent was given
-before the sidecar was installed stay with the agent, and are listed and deleted there.
+Each URL is checked first, so that it cannot point into the private network.
 """
 
 from __future__ import annotations

@@ -89,8 +89,8 @@ const server = http.createServer(async (request, response) => {
     const answer = tasks[named] ? { result: tasks[named] } : { error: { code: STORE === 'unary' ? -32603 : -32001, message: 'no such task' } };
     return response.end(JSON.stringify({ jsonrpc: '2.0', id, ...answer }));
   }
-  const isUnary = STORE === 'unary';
-  if (isUnary && method !== 'SendMessage') return response.writeHead(500).end();
+  const isUnary = method === 'SendMessage';
+  if (STORE === 'unary' && !isUnary) return response.writeHead(500).end();
   if (!isUnary) response.setHeader('Content-Type', 'text/event-stream');
   const send = (result) => isUnary || response.write(`data: ${JSON.stringify({ jsonrpc: '2.0', id, result })}\n\n`);
   const [words, { contextId }, taskId] = [message.parts[0].text.split('\n').at(-1).split(' '), message, named ?? `t${process.hrtime.bigint()}`];

@@ -265,6 +265,10 @@ class Agent(BaseHTTPRequestHandler):
             if "dies" in tasks[named]:
                 os._exit(70)
             self.answer({**envelope, "result": tasks[named]})
+        elif call.get("method") == "SendMessage":
+            *_, last = work(message)
+            whole = last if "message" in last else {"task": tasks[last["statusUpdate"]["taskId"]]}
+            self.answer({**envelope, "result": whole})
         else:
             self.begin("text/event-stream")
             for event in work(message):

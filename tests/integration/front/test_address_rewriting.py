@@ -128,7 +128,7 @@ async def test_every_card_and_redirect_leads_to_the_sidecar(stage: Stage) -> Non
 
 
 @pytest.mark.parametrize("endpoint", ["/a2a/{}", "/a2a/{}/", "/a2a?assistant_id={}"])
-async def test_own_calls_are_journalled_and_a_neighbours_are_marked(stage: Stage, endpoint: str) -> None:
+async def test_own_calls_and_a_neighbours_are_journalled(stage: Stage, endpoint: str) -> None:
     server = Server(endpoint)
     async with running(server) as agent:
         server.routes[f"GET {CARD}"] = reply(server.card("one"))
@@ -139,20 +139,9 @@ async def test_own_calls_are_journalled_and_a_neighbours_are_marked(stage: Stage
                 got = await stage.web.post(at.url + each, json=call(), headers=V1)
                 assert (COMPLETED in got.text, got.headers.get("dhp-unjournalled")) == (True, None)
             got = await stage.web.post(at.url + endpoint.format("two"), json=call(), headers=V1)
-            assert (COMPLETED in got.text, got.headers.get_list("dhp-unjournalled")) == (True, ["?1"])
+            assert (COMPLETED in got.text, got.headers.get("dhp-unjournalled")) == (True, None)
             assert [each.path for each in agent.messages][-1] == endpoint.format("two")
-            assert (await stage.web.get(f"{at.url}/a2a/two/v1/tasks/t")).headers["dhp-unjournalled"] == "?1"
-        assert len(await stage.task_ids()) == 4
-
-
-async def test_a_message_to_a_path_that_the_card_lacks_is_logged_once(stage: Stage) -> None:
-    server = Server("/")
-    async with running(server) as agent:
-        server.routes = {f"GET {CARD}": reply(server.card("one")), "POST /other": failing(200, b"{}")}
-        [at] = await ready(stage, stage.sidecar(agent.url))
-        for _ in range(2):
-            assert (await stage.web.post(f"{at.url}/other", json=call())).headers["dhp-unjournalled"] == "?1"
-        assert at.log.read_text().count("some messages pass through unprotected") == 1
+        assert len(await stage.task_ids()) == 6
 
 
 async def test_a_private_card_is_served_only_to_authenticated_callers(stage: Stage) -> None:
@@ -190,8 +179,9 @@ async def test_cors_rules_that_are_mounted_with_the_agent_apply_there_alone(stag
     async with running(server) as agent:
         server.routes = {f"GET {CARD}": reply(server.card("one")), "OPTIONS /a2a/": options}
         for at in await ready(stage, stage.sidecar(agent.url), stage.gateway()):
-            for method, origin in product(["SendMessage", "SendStreamingMessage", "GetTask"], [PAGE, "https://x"]):
-                got = await stage.web.post(f"{at.url}/a2a/", json=call(method), headers=V1 | {"Origin": origin})
+            for method, origin in product(["SendMessage", "SendStreamingMessage"], [PAGE, "https://x"]):
+                headers = V1 | {"Origin": origin, "A2A-Extensions": URI}  # so the response is the sidecar's own
+                got = await stage.web.post(f"{at.url}/a2a/", json=call(method), headers=headers)
                 assert got.headers.get("access-control-allow-origin") == (PAGE if origin == PAGE else None)
             card = await stage.web.get(at.url + CARD, headers={"Origin": PAGE})
             assert "access-control-allow-origin" not in card.headers

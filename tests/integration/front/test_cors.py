@@ -62,10 +62,12 @@ async def test_cors_responses_are_unchanged_while_the_agent_is_down(stage: Stage
     at = stage.sidecar(agent)
     await stage.ready()
     before = await both(stage, at, PAGE)
+    task = (await stage.rpc(at, "SendMessage", message("hello")))["task"]["id"]
     agent.kill()
     preflight = await stage.web.options(at.url + at.rpc_path, headers={"Origin": PAGE} | PREFLIGHT_HEADERS)
-    unknown = await stage.web.get(f"{at.url}{REST_PATH}/tasks/none", headers=V1 | {"Origin": PAGE})
-    assert [permitted(preflight), permitted(unknown)] == [before[0], before[-1]]
+    body = {"jsonrpc": "2.0", "id": 1, "method": "GetTask", "params": {"id": task}}
+    read = await stage.web.post(at.url + at.rpc_path, json=body, headers=V1 | {"Origin": PAGE})
+    assert (task in read.text, permitted(preflight), permitted(read)) == (True, before[0], before[-1])
 
 
 async def test_an_agent_without_cors_gets_no_cors_permissions(stage: Stage) -> None:

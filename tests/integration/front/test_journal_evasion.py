@@ -50,12 +50,19 @@ DISGUISED = [
 ]
 
 
+class Everybody:
+    problem = None
+
+    async def principal(self, scope: Scope) -> str:
+        return "token:ada"
+
+
 @pytest.mark.parametrize("path", DISGUISED)
-async def test_another_spelling_of_an_a2a_path_does_not_reach_the_agent(path: str) -> None:
+async def test_another_spelling_of_an_a2a_path_does_not_evade_the_checks_of_ownership(path: str) -> None:
     old = {"url": "http://agent/old/rpc", "protocolBinding": "JSONRPC", "protocolVersion": "0.3"}
     card = agent_card()
     agent = FakeAgent(card=card | {"supportedInterfaces": [*card["supportedInterfaces"], old]})
-    async with serving(agent=agent) as served:
+    async with serving(agent=agent, authenticator=Everybody()) as served:
         host, port = served.url.removeprefix("http://").split(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         writer.write(

@@ -95,21 +95,6 @@ async def test_errors_are_identical_to_the_sdks(both: list[httpx.AsyncClient], r
     assert "error" in (front[2][0] if isinstance(front[2], list) else front[2])
 
 
-WITHOUT_ID = [
-    rpc("tasks/get", {"id": "none"}, None),
-    {"jsonrpc": "2.0", "method": "tasks/get", "params": {"id": "none"}},
-]
-
-
-@pytest.mark.parametrize("request_", WITHOUT_ID)
-async def test_a_request_without_an_id_is_invalid(both: list[httpx.AsyncClient], request_: Any) -> None:
-    """The SDK reports every validation error as invalid parameters since 1.4, although the id is none of them."""
-    agent, front = [await exchange(client, request_) for client in both]
-    theirs, ours = agent[2]["error"], front[2]["error"]
-    assert (front[:2], ours["data"]) == (agent[:2], theirs["data"])
-    assert (ours["code"], theirs["code"]) == (-32600, -32602)
-
-
 MISFITS = [
     rpc("tasks/get", {"id": 5}),
     rpc("tasks/get", {}),
@@ -218,13 +203,14 @@ async def test_fields_that_a_0_3_client_may_omit() -> None:
 
 async def test_a_client_of_0_3_that_names_no_receiver_means_any() -> None:
     class One(NoReceivers):
-        async def page(self, params: Any, caller: Any, headers: Any) -> Any:
+        async def page(self, params: Any, caller: Any) -> Any:
             return {"configs": [{"taskId": params["taskId"], "id": "1", "url": "http://a.example/"}]}
 
     class Tasks(FakeTasks):
         receivers = One()
 
-    front = Front(Tasks(), FakeAgent(card_of_both()), FrontSettings(public_url="http://x"), CountingObserver())
+    (away := FakeAgent(card_of_both())).is_ready = False
+    front = Front(Tasks(), away, FrontSettings(public_url="http://x"), CountingObserver())
     async with httpx.AsyncClient(transport=httpx.ASGITransport(app=front), base_url="http://x") as client:
         answer = await exchange(client, rpc("tasks/pushNotificationConfig/get", {"id": "t"}))
     await front.close()

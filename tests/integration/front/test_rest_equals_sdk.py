@@ -35,7 +35,8 @@ async def both(request: pytest.FixtureRequest, caplog: pytest.LogCaptureFixture)
     message = ParseDict(card, pb.AgentCard())
     handler = DefaultRequestHandler(Long(None), InMemoryTaskStore(), message)
     agent = Starlette(routes=create_rest_routes(handler, path_prefix=request.param))
-    front = Front(FakeTasks(), FakeAgent(card), FrontSettings(public_url="http://x"), CountingObserver())
+    (away := FakeAgent(card)).is_ready = False  # so the front answers itself
+    front = Front(FakeTasks(), away, FrontSettings(public_url="http://x"), CountingObserver())
 
     async with (
         httpx.AsyncClient(transport=httpx.ASGITransport(app=agent), base_url=f"http://x{request.param}") as first,

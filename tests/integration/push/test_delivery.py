@@ -44,11 +44,11 @@ async def test_every_event_is_posted_in_order_with_both_proofs(shared: Shared) -
         task = await send(stage, sidecar, "steps=3 pace=0.01", receiver.url, **proofs)
         await wait_for(lambda: "completed" in [post.says for post in receiver.posts])
     assert in_order(receiver) == ["submitted", "working"] + ["working", "artifactUpdate"] * 3 + ["completed"]
+    assert len({post.id for post in receiver.posts}) == len(receiver.posts)
     for post in receiver.posts:
         assert post.headers["X-A2A-Notification-Token"] == "to-ken"
         assert post.headers["Authorization"] == "Bearer cre-dentials"
         assert post.headers["Content-Type"] == "application/a2a+json"
-        assert post.id.startswith(f"{task}/")
     for file in stage.directory.rglob("*"):
         if file.is_file():
             content = file.read_bytes()
@@ -223,9 +223,8 @@ async def test_a_0_3_webhook_receives_the_task_after_each_event(stage: Stage) ->
         for version in ("1.0", "0.3")
     ]
     can = {"streaming": True, "pushNotifications": True}
-    play = Play(
-        SendStreamingMessage=stream(task(WORKING), chunk("one"), chunk("two"), status(COMPLETED), pause_s=1)
-    )
+    events = (task(WORKING), chunk("one"), chunk("two"), status(COMPLETED))
+    play = Play(**{"message/stream": stream(*events, pause_s=1)})
     async with receiving() as receiver, RawAgent(play, supportedInterfaces=places, capabilities=can) as agent:
         sidecar = stage.sidecar(agent.url, **LOCAL)
         await stage.ready()

@@ -91,7 +91,12 @@ class Users:
         task["status"] = {"state": {"ask": INPUT_REQUIRED, "work": WORKING}.get(text, COMPLETED)}
         if text == "ask":
             task["status"]["message"] = {"messageId": "q", "role": "ROLE_AGENT", "parts": [{"text": "which?"}]}
-        await self._stream(exchange, task)
+        if exchange.rpc["method"] == "SendStreamingMessage":
+            await self._stream(exchange, task)
+            return
+        while task["status"]["state"] == WORKING and b"returnImmediately" not in exchange.body:
+            await asyncio.sleep(0.02)
+        await exchange.answer(exchange.frame({"task": task}))
 
     async def _stream(self, exchange: Exchange, task: Json) -> None:
         await exchange.head()
