@@ -355,7 +355,10 @@ class Responder:
                 call.tap.close()
         if outcome is Outcome.DRAINED:
             await response.fail(wire_format.failure(DRAINED))
-        self._observer.count("front.streams" if operation.streaming else "front.answers", outcome=outcome.value)
+        if operation.streaming:
+            self._observer.count("front.streams", outcome=outcome.value)
+        else:
+            self._observer.count("front.answers", outcome=outcome.value)
 
     def _failure(self, error: Exception, wire_format: ResponseFormat) -> Failure:
         self._observer.count("front.errors", kind=type(error).__name__)
