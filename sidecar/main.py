@@ -428,6 +428,12 @@ class Sidecar:
             proxy.unprotected.hook_failures if proxy else {},
         )  # fmt: skip
 
+    async def load_card(self) -> None:
+        """Loads the stored card, and tells the link whether it must wait for one."""
+        await self.cards.load()
+        if isinstance(self.link, HttpAgentLink):
+            self.link.may_lack_card = await self.cards.may_lack_card()
+
     def orders(self) -> CarryOut:
         """Creates the handler for operators' orders about tasks."""
         erase = self.cluster.erasing.erase if self.cluster is not None else self.store.erase
@@ -661,7 +667,7 @@ async def serve(  # noqa: PLR0915
         config, store, session, metrics, cluster, signatures, follows_host=follows_host,
         authenticator=authenticator, agent_side=agent_side,
     )  # fmt: skip
-    await asyncio.gather(sidecar.cards.load(), *([sidecar.disk.start()] if sidecar.disk else ()))
+    await asyncio.gather(sidecar.load_card(), *([sidecar.disk.start()] if sidecar.disk else ()))
     await asyncio.gather(read_with_retry(sidecar.requirement.load), sidecar.reviews.reviews.refresh())
     operators.unmet = lambda: sidecar.requirement.operators_problem
     console = sidecar.console(operators)

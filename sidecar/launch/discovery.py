@@ -1,6 +1,7 @@
 """Finds the URL of a supervised agent: one of its processes listens on a port, and serves a card there.
 
-Only ports of the agent's own processes are asked, so another program's card is never taken for the agent's.
+Only ports of the agent's own processes are asked, so another program's card is never taken for the agent's. An
+agent without a card is taken to be at its only HTTP port.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from urllib.parse import quote, urlsplit
 
 from bridge.a2a.cards.source import WELL_KNOWN, WELL_KNOWN_OLD, split
 from bridge.a2a.protocol.interfaces import interfaces
+from bridge.a2a.protocol.routes import base_of
 from bridge.secret_names import CALLER_CREDENTIAL
 from sidecar.base.config.options import authority
 from sidecar.base.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavailable, ConfigError
@@ -26,13 +28,14 @@ from sidecar.base.system.sockets import host_to_call
 from sidecar.base.util.background import backoff, cancel_and_wait, fair_timeout
 from sidecar.host.agent_side.client import AgentSideClient
 from sidecar.relay.agent.address import AgentAddress, base_path
-from sidecar.relay.agent.card import CardSearch, FoundCard
+from sidecar.relay.agent.card import STAND_IN_AFTER_S, CardAbsent, CardSearch, FoundCard
 from sidecar.relay.agent.client import AgentHttpClient, AgentSettings
 from sidecar.relay.agent.responses import FAULTS
 
 USUAL_BASES = ("/a2a", "/agent", "/agents", "/api", "/api/a2a", "/a2a/v1", "/v1")
 SUGGESTED_MAX = 8
 """How many segments of a client's path are searched for a card."""
+HINTS_MAX = 64
 NO_ANSWER = "no answer"
 POLL_S, POLL_MAX_S = 0.01, 1.0
 LATE_SHARE = 0.05
@@ -47,7 +50,8 @@ class Located(NamedTuple):
     """An agent's URL, as ``--agent`` takes it, and the name in its card."""
 
     url: str
-    name: str
+    name: str = ""
+    has_card: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +73,16 @@ def hinted_bases(command: Iterable[str], endpoint: str) -> list[str]:
     return [base for each in paths if (base := quote(each.rstrip("/"), "/%"))]
 
 
+def _bases_near(path: str) -> list[str]:
+    """Returns the base paths below which the card of the agent at a client's path may be."""
+    base = base_of(path)
+    return [*hinted_bases((), base_path(path if base is None else base))[-SUGGESTED_MAX:], ""]
+
+
+def _credentials(headers: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in headers.items() if CALLER_CREDENTIAL.search(name)}
+
+
 def _port(url: str) -> str:
     return urlsplit(url).netloc.rpartition(":")[2]
 
@@ -86,6 +100,7 @@ class Discovery:
         problems: why the current search has not succeeded, by address.
         url_may_be_foreign: returns whether another program may answer at the operator's URL.
         private: the last card, if it needs credentials.
+        may_lack_card: returns whether the agent may be served without a card.
     """
 
     def __init__(self, settings: AgentSettings, url: str, hints: Sequence[str], card: Json | None = None) -> None:
@@ -93,6 +108,10 @@ class Discovery:
         self._lent: Mapping[str, str] = {}
         self.private: FoundCard | None = None
         self._private_ports: set[str] = set()  # another port's refusal means nothing: it may refuse all
+        self._cardless: dict[str, float] = {}  # the ports that answer without a card, and when that counts
+        self._tried: set[tuple[str, bool]] = set()  # clients' base paths, and whether they had credentials
+        self._cardless_before = {_port(each.url) for each in interfaces(card or {})}
+        self.may_lack_card: Callable[[], bool] = bool
         if card:
             known = FoundCard(*split(card))
             self._hints = [*hints, base_path(known.source.path)]
@@ -131,24 +150,57 @@ class Discovery:
         A platform serves each of its agents below an id, and only its clients know that. It may also show the card
         only to them, so the credentials in their ``headers`` are tried, and kept in memory if they work.
         """
-        lent = {name: value for name, value in headers.items() if CALLER_CREDENTIAL.search(name)}
-        bases = [*hinted_bases((), base_path(path))[-SUGGESTED_MAX:], *([""] if lent else ())]
-        if self.private is not None:  # the agent is chosen, and may have moved to another port
-            bases = [base_path(self.private.source.path)] if lent else []
-        for origin in [*self.problems] if bases and not self._url and (self.private or not self._last) else ():
-            with suppress(AgentError, TimeoutError):
-                found = await self._at(_Places(origin, "", origin, bases=bases), lent)
-                self._lent = lent if self.private else {}
-                self._hints = [*dict.fromkeys([*self._hints, urlsplit(found.url).path])]
-                return True
-        return False
+        is_chosen = self._last is not None and self._last.has_card
+        if self._url or (is_chosen and self.private is None):
+            return False
+        # An agent with a private card is chosen, and may have moved to another port.
+        bases = [base_path(self.private.source.path)] if self.private else _bases_near(path)
+        return await self._near(bases, headers) is not None
+
+    def untried_bases(self, path: str, headers: Mapping[str, str]) -> list[str]:
+        """Returns the places near a client's path that ``look_again`` has not searched."""
+        if self._url or len(self._tried) > HINTS_MAX:
+            return []
+        return [base for base in _bases_near(path) if (base, bool(_credentials(headers))) not in self._tried]
+
+    async def look_again(self, side: AgentSideClient, path: str, headers: Mapping[str, str]) -> Located | None:
+        """Looks for the card of an agent that is served without one: near a client's path, or else everywhere."""
+        for origin in () if self._url else self._origins(await side.ask_or([], side.tree.listeners)):
+            if is_new := origin not in self.problems:
+                self._tried.clear()
+            if is_new or not path:
+                with suppress(AgentError, TimeoutError):
+                    self._last = (await self._ask(origin))[0]
+                    return self._last
+        bases = self.untried_bases(path, headers) if path else []
+        if found := await self._near(bases, headers):
+            self._last = found
+        else:
+            self._tried |= {(base, bool(_credentials(headers))) for base in bases}
+        return found
+
+    async def _near(self, bases: Sequence[str], headers: Mapping[str, str]) -> Located | None:
+        """Returns a card below these paths. Credentials may be good only once, so they follow a refusal."""
+        for origin in [*self.problems] if bases else ():
+            for lent in ({}, _credentials(headers)) if _credentials(headers) else ({},):
+                try:
+                    found = await self._at(_Places(origin, "", origin, bases=bases), lent)
+                except AgentRefuses:
+                    continue
+                except (AgentError, TimeoutError):
+                    break
+                else:
+                    self._lent = (lent or self._lent) if self.private else {}
+                    self._hints = [*dict.fromkeys([*self._hints, urlsplit(found.url).path])]
+                    return found
+        return None
 
     def _is_among(self, listeners: Iterable[tuple[str, int]]) -> bool:
         parts = urlsplit(self._url)
         return (parts.port or (443 if parts.scheme == "https" else 80)) in {port for _, port in listeners}
 
     async def locate(self, side: AgentSideClient, other_name_after_s: float) -> Located:
-        """Waits until the agent serves its card.
+        """Waits until the agent serves its card, or is known to have none.
 
         Args:
             side: lists the ports of the agent's processes.
@@ -157,7 +209,7 @@ class Discovery:
         Raises:
             ConfigError: the agent serves several cards, and none is known to be the right one.
         """
-        self.problems, began = {}, time.monotonic()
+        self.problems, self._cardless, began = {}, {}, time.monotonic()
         searches: dict[str, asyncio.Task[list[Located]]] = {}
         scan_at = 0.0
         try:
@@ -168,6 +220,7 @@ class Discovery:
                     scan_at = now + min((time.monotonic() - now) / SCAN_SHARE, POLL_MAX_S)
                     for gone in searches.keys() - origins:
                         searches.pop(gone).cancel()
+                        self._cardless.pop(gone, None)
                     searches |= {
                         each: asyncio.create_task(self._search(each)) for each in origins - searches.keys()
                     }
@@ -178,6 +231,7 @@ class Discovery:
                 else:
                     await asyncio.sleep(pause_s)
                 found = [each for search in searches.values() if search.done() for each in search.result()]
+                found = found or self._without_card()
                 is_in_doubt = any(each.url == self._url for each in found) and self.url_may_be_foreign()
                 if is_in_doubt and not self._is_among(await side.ask(side.tree.listeners)):
                     self.problems[self._url] = "another program answers there"
@@ -190,6 +244,16 @@ class Discovery:
                     return chosen
         finally:
             await cancel_and_wait(*searches.values())
+
+    def _without_card(self) -> list[Located]:
+        """Returns the port that answers without a card, if it has had the agent before or is the only one."""
+        if not self.may_lack_card():
+            return []
+        known = {_port(self._last.url)} if self._last else self._cardless_before
+        ports = [each for each in self._cardless if _port(each) in known]
+        if not ports and len(self._cardless) == 1:
+            ports = [each for each, due in self._cardless.items() if due <= time.monotonic()]
+        return [Located(each, has_card=False) for each in ports]
 
     async def _candidates(self, side: AgentSideClient, *, may_wait: bool) -> list[str]:
         """Returns where to search. A restarted agent may take another port, if it finds its own still in use."""
@@ -204,11 +268,14 @@ class Discovery:
     async def _choose(
         self, found: list[Located], searches: dict[str, asyncio.Task[list[Located]]], *, may_wait: bool
     ) -> Located | None:
-        if self._last is not None and (same := [each for each in found if each.name == self._last.name]):
-            return self._last if self._last in same else same[0]
+        last = self._last if self._last is not None and self._last.has_card else None
+        if found and not found[0].has_card:
+            return found[0]
+        if last is not None and (same := [each for each in found if each.name == last.name]):
+            return last if last in same else same[0]
         if self._url:
             return next((each for each in found if each.url == self._url), None)
-        if not found or (self._last is not None and may_wait):
+        if not found or (last is not None and may_wait):
             return None
         # Another port may be about to show a second card. One that has answered without a card is not waited for.
         if unanswered := [each for origin, each in searches.items() if origin not in self.problems]:
@@ -244,17 +311,27 @@ class Discovery:
         began, miss_pauses = time.monotonic(), backoff(MISS_PAUSE_S, MISS_PAUSE_MAX_S)
         while True:
             try:
-                if self._url:
-                    return [(await self._at(AgentAddress.parse(origin)))._replace(url=origin)]
-                return await self._below(origin)
+                return await self._ask(origin)
             except (AgentError, TimeoutError) as error:
-                self.problems[origin] = str(error) or NO_ANSWER
                 expected = self._url or (self._last and AgentAddress.parse(self._last.url).origin == origin)
                 if expected or isinstance(error, TimeoutError | AgentTimeout):
                     pause_s = min(max(POLL_S, (time.monotonic() - began) * LATE_SHARE), POLL_MAX_S)
                 else:
                     pause_s = next(miss_pauses)
             await asyncio.sleep(pause_s)
+
+    async def _ask(self, origin: str) -> list[Located]:
+        """Asks one port for its cards, and notes why it has none."""
+        try:
+            if self._url:
+                return [(await self._at(AgentAddress.parse(origin)))._replace(url=origin)]
+            return await self._below(origin)
+        except (AgentError, TimeoutError) as error:
+            self.problems[origin] = str(error) or NO_ANSWER
+            due = self._cardless.pop(origin, time.monotonic() + STAND_IN_AFTER_S)
+            if isinstance(error, CardAbsent):
+                self._cardless[origin] = due
+            raise
 
     async def _below(self, origin: str) -> list[Located]:
         last = [urlsplit(self._last.url).path] if self._last else []

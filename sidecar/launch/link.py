@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+import math
 import time
 from collections.abc import Callable, Mapping
 
+from bridge.a2a.cards.source import is_real
 from sidecar.base.config import Config
 from sidecar.base.exchange import Relayed
 from sidecar.base.ports import AgentRun, Probe
 from sidecar.base.records import Json
+from sidecar.base.telemetry.context import PLAIN
 from sidecar.host.agent_side import workers
 from sidecar.host.agent_side.client import AgentSideClient
 from sidecar.launch.discovery import MISS_PAUSE_MAX_S, POLL_S, Discovery
 from sidecar.relay.agent import AgentSettings, HttpAgentLink
 from sidecar.relay.agent.card import CardSearch
+
+log = logging.getLogger(__name__)
 
 UNCOUNTED_HEADER = "dhp-uncounted"
 """Has the hook keep a request out of a worker's limit, unless it is a client's message in a first run."""
@@ -44,6 +50,7 @@ class LaunchedLink(HttpAgentLink):
         self._http.suspended = True
         self.before_message: Callable[[], None] = lambda: None
         self.discovery: Discovery | None = None
+        self._replacing = asyncio.Lock()
         self._workers: set[int] = set()
         self._holders: set[int] = set()
         self.refused_at = time.time_ns() // 1_000_000  # unless a memo says otherwise, the process is new
@@ -69,6 +76,7 @@ class LaunchedLink(HttpAgentLink):
     async def attach(self, url: str) -> bool:
         """Calls the agent at this URL from now on, and returns whether it is ready."""
         async with self._read_lock:
+            self._stand_in_at = -math.inf  # the discovery has waited
             if (address := self._address_of(url, self._settings)) != self._http.address:
                 self._http.move(address)
                 self._search, self.chosen = CardSearch(self._http), None
@@ -79,14 +87,28 @@ class LaunchedLink(HttpAgentLink):
 
     def lacks_card(self) -> bool:
         """Returns whether a client's request may help to find the card."""
-        return self.card is None or not (self.ready or self.discovery is None or self.discovery.private is None)
+        is_private = self.discovery is not None and self.discovery.private is not None
+        return not is_real(self.card) or (is_private and not self.ready)
 
     async def look_for_card(self, path: str, headers: Mapping[str, str]) -> None:
         """Looks for the card with a client's path and headers. If that finds the first, waits until it is read."""
-        if self.discovery is not None and await self.discovery.suggest(path, headers):
+        if self.discovery is not None and self.ready:
+            if self.discovery.untried_bases(path, headers):
+                await self.replace_stand_in(self.discovery, path, headers)
+        elif self.discovery is not None and await self.discovery.suggest(path, headers):
             deadline = time.monotonic() + MISS_PAUSE_MAX_S + self._settings.card_timeout_s
-            while self.card is None and time.monotonic() < deadline:  # noqa: ASYNC110 - readiness has no event
+            while not is_real(self.card) and time.monotonic() < deadline:  # noqa: ASYNC110 - readiness has no event
                 await asyncio.sleep(POLL_S)
+
+    async def replace_stand_in(
+        self, discovery: Discovery, path: str = "", headers: Mapping[str, str] = {}
+    ) -> None:
+        """Moves to a card if the agent serves one by now. A request waits for a search that may concern it."""
+        async with self._replacing:
+            found = not is_real(self.card) and await discovery.look_again(self.side, path, headers)
+            if found and not self._http.suspended:
+                log.info("found the card of the agent %r at %s", found.name, found.url, extra=PLAIN)
+                await self.attach(found.url)
 
     def detach(self, reason: str = _STARTING) -> None:
         """Notes that the agent's process has ended."""

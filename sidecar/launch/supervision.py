@@ -12,12 +12,13 @@ from contextlib import suppress
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from bridge.a2a.cards.source import is_real
 from bridge.lifecycle.restarts import Restarts
 from sidecar.base.config import Config
 from sidecar.base.errors import AgentExited
 from sidecar.base.ports import Probe
 from sidecar.base.telemetry.context import PLAIN
-from sidecar.base.util.background import cancel_and_wait, fair_timeout
+from sidecar.base.util.background import backoff, cancel_and_wait, fair_timeout
 from sidecar.host.agent_side.client import KeeperLost
 from sidecar.launch.advice import GENERAL, SETCAP, start_advice
 from sidecar.launch.discovery import NO_ANSWER, Discovery, Located, hinted_bases
@@ -33,6 +34,7 @@ STOP_GRACE_S = 4.0
 """The time between SIGTERM and SIGKILL. With the default drain, it fits into the usual 30 s for a stop."""
 REPORT_AFTER_S, REPORT_EVERY_S = 10.0, 60.0
 ELSEWHERE_AFTER_S = 120.0
+LOOK_S, LOOK_MAX_S = 1.0, 60.0
 WATCH_S = 0.1
 RETURN_LEAST_S = 3.0
 """A command that lives on without its server gets twice its start-up time to reload it, and at least this."""
@@ -76,6 +78,7 @@ class Supervision:
         hints = hinted_bases(program.command, config.agent.endpoint)
         self.discovery = Discovery(AgentSettings.from_config(config), config.agent.url, hints, self._link.card)
         self._link.discovery = self.discovery
+        self.discovery.may_lack_card = lambda: self._link.may_lack_card and not is_real(self._link.card)
         self._advises = config.recording and not config.offline
         self._has_url = bool(config.agent.url)
         self._restarts = Restarts()
@@ -134,6 +137,7 @@ class Supervision:
 
     async def _follow(self, process: AgentProcess) -> Exit:
         ended, serving = asyncio.create_task(process.wait()), asyncio.create_task(self._serve_while_needed())
+        looking = asyncio.create_task(self._look_for_card())
         try:
             await asyncio.wait((ended, serving), return_when=asyncio.FIRST_COMPLETED)
             if ended.done():
@@ -145,7 +149,16 @@ class Supervision:
             await ended
             return Exit(-signal.SIGKILL)
         finally:
-            await cancel_and_wait(ended, serving)
+            await cancel_and_wait(ended, serving, looking)
+
+    async def _look_for_card(self) -> None:
+        """Keeps looking while the agent is served without a card: it may open another port, or mount it later."""
+        for pause_s in backoff(LOOK_S, LOOK_MAX_S):
+            await asyncio.sleep(pause_s)
+            if is_real(self._link.card):
+                return
+            if self._link.ready:
+                await self._link.replace_stand_in(self.discovery)
 
     async def _after(self, process: AgentProcess, end: Exit) -> None:
         """Cleans up after the agent's end, and waits until the next start is due."""
@@ -203,7 +216,8 @@ class Supervision:
         log.info("the agent answers at %s after %.1f s (pid %d)", shown, took_s, self._side.pid, extra=extra)
         if not self._has_served:
             self._has_served = True
-            self._services.serving(f"the agent {located.name!r} (pid {self._side.pid}) runs at {shown}")
+            name = repr(located.name) if located.has_card else "without a card"
+            self._services.serving(f"the agent {name} (pid {self._side.pid}) runs at {shown}")
             for line in advice:
                 log.log(logging.INFO if line in GENERAL else logging.WARNING, "%s", line, extra=PLAIN)
         while True:

@@ -30,6 +30,7 @@ class CardSource:
         cache_control: the agent's ``Cache-Control`` header, "" for none.
         query: the parameters that select the card, as digests of name and value. Either may be a key.
         speaks: the (binding, version) pair that the operator has set in place of the card's, if any.
+        is_stand_in: the agent serves no card that the sidecar has found. This one is never shown to clients.
     """
 
     path: str = WELL_KNOWN
@@ -37,6 +38,7 @@ class CardSource:
     cache_control: str = ""
     query: tuple[tuple[str, str], ...] = ()
     speaks: tuple[tuple[str, str], ...] = ()
+    is_stand_in: bool = False
 
     def names_another(self, query: str) -> bool:
         """Whether a request's query gives one of the selecting parameters a different value."""
@@ -62,6 +64,7 @@ def attach(card: Json, source: CardSource) -> Json:
         "cacheControl": source.cache_control,
         "query": [list(pair) for pair in source.query],
         "speaks": [list(pair) for pair in source.speaks],
+        "standIn": source.is_stand_in,
     }
     stated = {name: value for name, value in facts.items() if value}
     bare, _ = split(card)
@@ -79,8 +82,14 @@ def split(card: Json) -> tuple[Json, CardSource]:
         cache_control=str(facts.get("cacheControl") or ""),
         query=_pairs(facts.get("query")),
         speaks=_pairs(facts.get("speaks")),
+        is_stand_in=bool(facts.get("standIn")),
     )
     return {name: value for name, value in card.items() if name != MEMBER}, source
+
+
+def is_real(card: Json | None) -> bool:
+    """Returns whether an agent has served this card."""
+    return card is not None and not split(card)[1].is_stand_in
 
 
 def default_group(card: Json) -> str:

@@ -1,7 +1,8 @@
 """Finds and fetches an agent's card.
 
 Every path at which A2A clients look for a card is tried, first without credentials and then with those of
-``--agent-authorization-file`` or of a client. The place that worked is tried first the next time.
+``--agent-authorization-file`` or of a client. The place that worked is tried first the next time. For an agent
+without a card, ``stand_in`` gives the rest of the sidecar an address and nothing else.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from yarl import URL
 
 from bridge.a2a.cards.labels import normalise
 from bridge.a2a.cards.source import CardSource, digest_query
+from bridge.a2a.protocol.dialect import V10
 from bridge.a2a.protocol.faults import REFUSALS
 from bridge.a2a.protocol.interfaces import interfaces
 from bridge.calls.identity.attribution import POLL_HEADER
@@ -29,19 +31,30 @@ from sidecar.base.errors import AgentBusy, AgentError, AgentRefuses, AgentTimeou
 from sidecar.base.ports import EndKind
 from sidecar.base.records import Json
 from sidecar.base.resources.limits import AdaptiveTimeouts
-from sidecar.relay.agent.address import HOPS_MAX, REDIRECTS, is_below, without_queries
+from sidecar.relay.agent.address import HOPS_MAX, REDIRECTS, AgentAddress, base_path, is_below, without_queries
 from sidecar.relay.agent.client import AgentHttpClient
 from sidecar.relay.agent.headers import printable
 from sidecar.relay.agent.responses import FAULTS, run_end_for_error
 
 CARD_BYTES_MAX = 2**20
+STAND_IN_AFTER_S = 5.0
+"""How long a server must answer without a card before it counts as an agent that has none."""
 _TO_CONNECT = 0.75
 """The share of the card timeout allowed for connecting. In 2 s it is enough for one lost first packet."""
+_STARTING = (500, 502, 503, 504)
 _CARD_MEMBERS = frozenset({"skills", "capabilities", "supportedInterfaces", "supported_interfaces"})
 _GIVE_CREDENTIALS = (
     "put the value of an Authorization header, such as 'Bearer …', into a file and give --agent-authorization-file"
 )
 _GIVE_URL = "check --agent; it may be the card's full URL, query included"
+
+
+class CardAbsent(AgentError):
+    """The server answers, and has no card at the paths that were tried."""
+
+
+class _CardRefused(CardAbsent, AgentRefuses):
+    """The server shows anonymous callers nothing, so it may have a card or none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +66,13 @@ class FoundCard:
     etag: str = ""
 
 
+def stand_in(address: AgentAddress) -> FoundCard:
+    """Returns a card that claims no capability. Requests about a task follow its client's route anyway."""
+    url = address.origin + (base_path(address.prefix) or "/")
+    interface = {"url": url, "protocolBinding": "JSONRPC", "protocolVersion": V10}
+    return FoundCard({"supportedInterfaces": [interface]}, CardSource(is_stand_in=True))
+
+
 @dataclass(frozen=True, slots=True)
 class _Miss:
     """The reason why fetching a path returned no agent card."""
@@ -60,6 +80,7 @@ class _Miss:
     status: int
     problem: str
     busy: bool = False
+    is_metrics: bool = False  # a port for metrics serves them at every path
 
 
 class CardSearch:
@@ -98,7 +119,8 @@ class CardSearch:
             AgentUnavailable: the connection was refused or broke.
             AgentRefuses: the card needs credentials that the sidecar does not have.
             AgentBusy: the agent limits the rate of requests.
-            AgentError: no path has a card.
+            CardAbsent: no path has a card.
+            AgentError: it is not clear whether there is one.
         """
         last = self.last
         if last is not None and self._is_below_prefix(last):
@@ -140,9 +162,10 @@ class CardSearch:
             if self.authorization():
                 hint = "the agent does not accept the credentials in --agent-authorization-file; replace them"
                 raise AgentRefuses(refusal.problem, hint)
-            raise AgentRefuses(refusal.problem, _GIVE_CREDENTIALS)
+            raise _CardRefused(refusal.problem, _GIVE_CREDENTIALS)
         main_miss = next((each for each in misses if each.status != 404), misses[0])
-        raise AgentError(f"no agent card found: {main_miss.problem}", _GIVE_URL)
+        is_in_doubt = main_miss.is_metrics or any(each.busy or each.status in _STARTING for each in misses)
+        raise (AgentError if is_in_doubt else CardAbsent)(f"no agent card found: {main_miss.problem}", _GIVE_URL)
 
     def _is_below_prefix(self, found: FoundCard) -> bool:
         """Whether a card or one of its endpoints is below the configured prefix, and so is not another agent's."""
@@ -248,7 +271,8 @@ class CardSearch:
         except OverflowError:
             return _Miss(500, f"the answer at {path} is larger than {CARD_BYTES_MAX} bytes")
         except (MalformedJson, ValueError, zlib.error):
-            return _Miss(200, f"the answer at {path} is not JSON (it is labelled {response.content_type})")
+            problem = f"the answer at {path} is not JSON (it is labelled {response.content_type})"
+            return _Miss(200, problem, is_metrics=body.startswith(b"# HELP "))
         if not isinstance(card, dict) or not card.keys() & {"name", "url", *_CARD_MEMBERS}:
             return _Miss(200, f"the answer at {path} is JSON, but not an agent card")
         cache_control = ", ".join(response.headers.getall("Cache-Control", ()))

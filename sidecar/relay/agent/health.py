@@ -12,13 +12,14 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
+from bridge.a2a.cards.source import is_real
 from sidecar.base.errors import AgentBusy, AgentError, AgentRefuses, AgentTimeout, AgentUnavailable
 from sidecar.base.ports import EndKind, RunEnd
 from sidecar.base.records import Json
 from sidecar.base.telemetry.context import PLAIN
 from sidecar.base.util.background import backoff, wait_for_event
 from sidecar.relay.agent.address import CardView, UnusableCard, without_queries
-from sidecar.relay.agent.card import CardSearch
+from sidecar.relay.agent.card import STAND_IN_AFTER_S, CardAbsent, CardSearch, FoundCard, stand_in
 from sidecar.relay.agent.client import AgentHttpClient
 from sidecar.relay.agent.endpoint import Endpoint
 from sidecar.relay.agent.responses import CONNECTION_REFUSED
@@ -45,6 +46,7 @@ class AgentMonitor:
         refused_at: when its address last refused a connection, in milliseconds since 1970 UTC; 0 if never.
         fault: the error behind ``reason``, if there was one.
         chosen: the endpoint chosen from the card; None before any card was read.
+        may_lack_card: the agent is served without a card, if it has never had one.
     """
 
     def __init__(self, http: AgentHttpClient, on_change: Callable[[], None]) -> None:
@@ -54,6 +56,8 @@ class AgentMonitor:
         self.reason = "the agent has not answered yet"
         self.fault: Exception | None = None
         self.chosen: Endpoint | None = None
+        self.may_lack_card = False
+        self._stand_in_at: float | None = None
         self._http = http
         self._search = CardSearch(http)
         self._view: CardView | None = None
@@ -104,7 +108,7 @@ class AgentMonitor:
         async with self._read_lock:
             began = time.monotonic()
             try:
-                found, chosen = await self._search.find(), self.chosen
+                found, chosen = await self._find(), self.chosen
                 if chosen is None or not chosen.update(found):
                     chosen = Endpoint(self._http, found)
                 if self._unreached and not await self._is_reachable(chosen.view):
@@ -128,6 +132,21 @@ class AgentMonitor:
                 self._read_at = began
                 self._gain(chosen)
             return self.ready
+
+    async def _find(self) -> FoundCard:
+        """Returns the agent's card, or a stand-in once it is clear that the agent is not just starting."""
+        due, self._stand_in_at = self._stand_in_at, None
+        try:
+            return await self._search.find()
+        except CardAbsent as absence:
+            if not self.may_lack_card or is_real(self.card):
+                raise
+            self._stand_in_at = time.monotonic() + STAND_IN_AFTER_S if due is None else due
+            if self.card is None and time.monotonic() < self._stand_in_at:
+                raise
+            if self.chosen is None:
+                log.warning("serving the agent without a card, and still looking for one: %s", absence)
+            return stand_in(self._http.address)
 
     def translates(self, binding: str, version: str) -> bool:
         """See ``Endpoint.translates``."""

@@ -121,7 +121,7 @@ class Front:
         """
         path, query, method = scope["path"], scope["query_string"].decode("latin-1"), scope["method"]
         is_another = bool(query) and path not in places.card and places.names_another(path, query)
-        if places.may_be_a2a(method, path) and not is_another:
+        if places.may_be_a2a(method, path) and not (is_another or self._agent.source.is_stand_in):
             await self._serve_listed(places, scope, receive, send)
         elif is_preflight(scope) and header(scope, b"origin") is not None and places.is_a2a_path(path):
             await self._origins.preflight(places.at_agent(scope), send)

@@ -209,7 +209,7 @@ class CardCache:
             is_own_card = tenants and not self._agent.source.names_another(query)
         else:  # a card without a usable address of its own
             is_own_card = at_own_path and not query and card.get("name") == self._card.get("name")
-        if not is_own_card:
+        if not is_own_card or self._agent.source.is_stand_in:
             if at_own_path and query and len(self._neighbours) < SIBLING_CARDS_MAX:
                 self._neighbours[digest(query)] = None
             return url_rewriter.neighbour(card)

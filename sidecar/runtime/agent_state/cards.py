@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import logging
 
-from bridge.a2a.cards.source import default_group
+from bridge.a2a.cards.source import default_group, is_real
 from bridge.jsontext import parse, write
-from bridge.lifecycle.groups import OF_COMMAND, differs_only_in_command, group_of_command, is_same_card
+from bridge.lifecycle.groups import differs_only_in_command, group_of_command, is_same_card
 from sidecar.base.errors import StoreError
 from sidecar.base.ports import AgentLink, KeyValue
 from sidecar.runtime.concurrency import read_with_retry
@@ -31,6 +31,13 @@ def listing_key(group: str, callers: str = "") -> str:
     Without ``callers``, the key says only that such answers are noted for the group. Releases up to 0.6.0 did not.
     """
     return f"lists {callers} in {group}"
+
+
+def _cardless_group(env: Environment, lease: OwnLease, link: AgentLink) -> str:
+    """Returns the default group of an agent without a card. Nothing shows that another host has the same agent."""
+    config = env.config
+    host = f" on {lease.name}" if config.store.remote or config.peer_urls or config.join else ""
+    return f"unnamed-{config.program or link.endpoint}{host}"
 
 
 class CardStore:
@@ -55,11 +62,19 @@ class CardStore:
             if self._recalled:
                 self._take_name()
 
+    async def may_lack_card(self) -> bool:
+        """Returns whether the agent may be served without a card, which is not so if its group has one.
+
+        A sidecar that authenticates callers serves A2A only at the paths of a card.
+        """
+        card = await read_with_retry(lambda: self._store.get_value(group_card_key(self._lease.group)))
+        return self._env.config.auth.mode == "agent" and not (card and is_real(parse(card)))
+
     def was_read(self) -> None:
         """Sets the group from the first card that the agent itself serves, unless a group is configured."""
         if self._link.card is not None and (self._recalled or not self._lease.group):
             self._take_name()
-            self._recalled = not self._link.ready
+            self._recalled = not (self._link.ready and is_real(self._link.card))
 
     async def save(self) -> None:
         """Saves the card for the next start and for gateways."""
@@ -73,19 +88,27 @@ class CardStore:
             log.warning("could not store the agent's card: %s", error)
 
     def _take_name(self) -> None:
+        if not is_real(self._link.card):
+            self._lease.group = _cardless_group(self._env, self._lease, self._link)
+            return
         config, name = self._env.config, default_group(self._link.card or {})
         is_unrelated = config.command and "store.url" not in config.explicit
         self._lease.group = group_of_command(name, config.program, config.port) if is_unrelated else name
 
 
 class Predecessors:
-    """Finds the groups that this agent had under other commands. Its methods raise ``StoreError``."""
+    """Finds the groups that this agent had under other commands or without its card. Raises ``StoreError``."""
 
-    def __init__(self, lease: OwnLease, peers: PeerDirectory, link: AgentLink, store: KeyValue) -> None:
+    def __init__(
+        self, env: Environment, lease: OwnLease, peers: PeerDirectory, link: AgentLink, store: KeyValue
+    ) -> None:
         self._lease, self._peers, self._link, self._store = lease, peers, link, store
+        self._cardless = _cardless_group(env, lease, link)
 
     async def include(self, group: str) -> bool:
         """Returns whether a group has no live sidecar, and had this one's card and port."""
+        if group == self._cardless != self._lease.group:
+            return True
         if not differs_only_in_command(group, self._lease.group):
             return False
         if any(row.group == group for row in self._peers.alive(await self._peers.recent())):
@@ -95,5 +118,5 @@ class Predecessors:
 
     async def all(self) -> list[str]:
         """Returns all such groups."""
-        names = await self._store.value_names(group_card_key("")) if OF_COMMAND in self._lease.group else ()
+        names = await self._store.value_names(group_card_key(""))
         return [group for group in sorted(names) if await self.include(group)]

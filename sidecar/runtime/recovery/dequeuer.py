@@ -70,7 +70,7 @@ class Dequeuer:
         self._retry_at: dict[str, float] = {}
         self._failure_log, self._wait_log, self._holder = LogThrottle(), LogThrottle(), ""
         self._has_filled_slots = False
-        self._predecessors = Predecessors(lease, peers, link, store)
+        self._predecessors = Predecessors(env, lease, peers, link, store)
         self._inherited: list[str] | None = None  # those of them with queued tasks; None until that is known
 
     @property

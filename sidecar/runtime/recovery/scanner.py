@@ -354,7 +354,7 @@ class RecoveryScanner:
         self._unslotted: dict[str, tuple[Tip, int]] = {}
         self.inbox_consumer = InboxConsumer(lease, store, ownership)
         self.crash_guard = CrashGuard(env, self._at_work, self._waits_for_child)
-        self._predecessors = Predecessors(lease, peers, agent.link, store)
+        self._predecessors = Predecessors(env, lease, peers, agent.link, store)
         self._stranded: set[str] = set()
         self._sessions: dict[str, SessionRow] = {}
         self._orphans = OrphanTracker()

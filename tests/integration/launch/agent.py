@@ -123,7 +123,7 @@ class Nothing(BaseHTTPRequestHandler):
 
 class Agent(Nothing):
     def do_GET(self):
-        cards = {f"{base}/.well-known/{args.card}": base for base in BASES}
+        cards = {f"{base}/.well-known/{args.card}": base for base in BASES if not beside("no card")}
         if args.key and self.headers["X-Api-Key"] != args.key.read_text():
             self.send_error(401)
         elif (base := cards.get(self.path)) is not None:
