@@ -15,7 +15,7 @@ from bridge.entries import ResolvedBody, parse_entry
 from bridge.errors import BrokenChain
 from bridge.journal import Entry, Kind
 from bridge.lifecycle.handoff import Handoff
-from bridge.lifecycle.public_ids import public_in
+from bridge.lifecycle.public_ids import named_in
 
 
 def erasure_body(by: str, named: str = "") -> dict[str, Any]:
@@ -54,7 +54,7 @@ def outline(task: str, entries: Sequence[Entry]) -> Handoff:
             terminal entry, since only finished tasks are erased.
     """
     handoff = Handoff.absent(task)
-    handoff.named = public_in(task, entries)
+    handoff.named = named_in(entries)
     gone = {"task": task, **dict.fromkeys(("handoff", "owner", "id", "messageId"), "(erased)")}
     for entry in entries:
         handoff.apply(entry, gone if entry.body is None else None)

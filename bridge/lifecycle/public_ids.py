@@ -25,9 +25,14 @@ def namings(entries: Iterable[Entry]) -> Iterator[BoundBody]:
                     yield body
 
 
+def named_in(entries: Iterable[Entry]) -> str:
+    """Returns the id that these entries say an agent has given their task, or ""."""
+    return next((body["public"] for body in namings(entries)), "")
+
+
 def public_in(journal: str, entries: Iterable[Entry]) -> str:
     """Returns the public id of a journal, even if it is erased or damaged."""
-    return next((body["public"] for body in namings(entries)), public_id(journal))
+    return named_in(entries) or public_id(journal)
 
 
 def short_id(task: str) -> str:

@@ -58,10 +58,11 @@ def dead_letter_sql(start: str) -> str:
 def search_values(scan: TaskScan) -> dict[str, Any]:
     """Returns the parameters of a scan's statement."""
     numbers = scan.numbers or range(0)
+    start = scan.text.lower() if re.fullmatch("[0-9A-F-]+", scan.text) else scan.text  # of a UUID, in any case
     return {
         "low": numbers.start, "high": numbers.stop - 1, "states": orjson.dumps(scan.states).decode(),
         "text": scan.text, "prefix": scan.text.lower(), "message": b'"messageId":' + orjson.dumps(scan.text),
-        "public": b'"public":' + orjson.dumps(scan.text)[:-1],
+        "public": b'"public":' + orjson.dumps(start)[:-1],
         "word": max(re.findall("[a-z0-9]*", scan.text.lower()), key=len), "most": scan.limit,
     }  # fmt: skip
 

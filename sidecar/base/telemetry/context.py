@@ -10,17 +10,22 @@ from sidecar.base.util.caches import BoundedDict
 PLAIN: Mapping[str, object] = {"plain": True}
 """The ``extra`` of an info line that a person at a terminal should see. Other info lines are left out there."""
 
-PUBLIC_IDS = BoundedDict[str, str](20_000)
-"""The ids that agents have given to recent tasks, by journal. Log lines show them instead of the journals'."""
+_PUBLIC_IDS = BoundedDict[str, str](20_000)
 
 REPEAT_S = 60.0
 CHANGES_S = 5.0
 """The minimum interval between two log lines about one problem, however often its description changes."""
 
 
+def note_public_id(journal: str, named: str) -> None:
+    """Has log lines and spans show the id that an agent has given a task, if any, instead of its journal's."""
+    if named:
+        _PUBLIC_IDS[journal] = named
+
+
 def shown_id(journal: str) -> str:
     """Returns the id by which clients know a journal's task, as far as this process has learned it."""
-    return PUBLIC_IDS.get(journal) or public_id(journal)
+    return _PUBLIC_IDS.get(journal) or public_id(journal)
 
 
 class LogThrottle:

@@ -20,11 +20,12 @@ from bridge.a2a.auth.access import UNIQUE_ID_CHARACTERS, Answer
 from bridge.journal import Entry, Kind
 from bridge.lifecycle.chosen_ids import JOURNAL_ID_LONGEST, as_uuid, chosen_id, is_reserved, journal_id, public_id
 from bridge.lifecycle.envelope import MessageKey, key_hash
-from bridge.lifecycle.public_ids import namings, public_in
+from bridge.lifecycle.public_ids import named_in, namings
 from bridge.lifecycle.states import FINAL, State
 from sidecar.base.errors import StoreError, StoreUnavailable
 from sidecar.base.ports import EntryReader, TaskCatalog
 from sidecar.base.records import Caller, Json, KeyRow
+from sidecar.base.telemetry.context import note_public_id
 from sidecar.base.util.caches import BoundedDict
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.sessions import PeerDirectory
@@ -136,8 +137,11 @@ async def public_of(store: EntryReader, journal: str) -> str:
     after = 0
     with suppress(StoreError):
         while page := await store.entries(journal, after, max(after, _PAGE)):
-            if any(namings(page)) or any(entry.kind is Kind.EVENT for entry in page):
-                return public_in(journal, page)
+            if named := named_in(page):
+                note_public_id(journal, named)
+                return named
+            if any(entry.kind is Kind.EVENT for entry in page):
+                break
             after = page[-1].seq
     return public_id(journal)
 

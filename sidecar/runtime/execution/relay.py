@@ -62,7 +62,7 @@ from bridge.review import open_question
 from bridge.run import inputs as on
 from sidecar.base.config import Config
 from sidecar.base.records import Json, KeyRow
-from sidecar.base.telemetry.context import PUBLIC_IDS
+from sidecar.base.telemetry.context import note_public_id
 from sidecar.base.util.command_line import visible
 from sidecar.runtime.agent_state.contexts import reply_row
 from sidecar.runtime.agent_state.local_agent import AgentProcess
@@ -179,7 +179,7 @@ class Relay:
         """Makes the agent's id the public one. The next entries say so."""
         self.ids.public_task, self._is_naming = public, True
         self.run.set_ids(public, self.ids.public_context)
-        PUBLIC_IDS[self.journal.task_id] = public
+        note_public_id(self.journal.task_id, public)
         self._keys.append(row_of_name(public, self.journal.task_id, caller_digest(self.viewer.caller)))
 
     def take_context(self, context: str) -> None:

@@ -28,7 +28,7 @@ from sidecar.base.errors import StoreError, StoreRewound, StoreUnavailable
 from sidecar.base.ports import EntryReader, JournalStore, Voter
 from sidecar.base.records import KeyRow, TaskView
 from sidecar.base.resources.limits import FAILOVER_S
-from sidecar.base.telemetry.context import PUBLIC_IDS
+from sidecar.base.telemetry.context import note_public_id
 from sidecar.base.util.background import backoff, spawn
 from sidecar.runtime.concurrency import ClientWrites
 from sidecar.runtime.environment import Environment
@@ -108,8 +108,7 @@ class OwnedJournal:
         self.committed = handoff.tip.seq
         self._offering: asyncio.Task[None] | None = None
         self._progress: asyncio.Future[None] | None = None
-        if handoff.named:
-            PUBLIC_IDS[handoff.task_id] = handoff.named
+        note_public_id(handoff.task_id, handoff.named)
 
     @property
     def task_id(self) -> str:
@@ -147,6 +146,7 @@ class OwnedJournal:
 
     def log_extra(self) -> dict[str, object]:
         """Returns the fields that every log line about the task carries."""
+        note_public_id(self.task_id, self.handoff.named)  # many tasks may have passed since
         return {"task": self.task_id, "fence": self.fence.n}
 
     def claimed(self, reason: str, *, bound: bool) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import shlex
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -19,11 +20,12 @@ from bridge.errors import BridgeError
 from bridge.journal import Entry
 from bridge.jsontext import parse, write
 from bridge.lifecycle.alerts import chat_message
+from bridge.lifecycle.public_ids import short_id
 from sidecar.base.errors import StoreError
 from sidecar.base.failpoints import reach
 from sidecar.base.ports import DeliveryResult, EntryReader, Gauge, KeyValue, StoppedTasks
 from sidecar.base.records import StoppedTask
-from sidecar.base.telemetry.context import PLAIN, PUBLIC_IDS, LogThrottle
+from sidecar.base.telemetry.context import PLAIN, LogThrottle
 from sidecar.base.util.background import backoff
 from sidecar.base.util.command_line import counted, visible
 from sidecar.runtime.agent_state.task_ids import public_of
@@ -112,9 +114,9 @@ class ReviewMonitor:
                 if (entry := await _entry(self._store, each)) is not None:
                     reason = str(parse_entry(entry, ReviewBody).get("reason"))
             template = "task %s: still needs review: %s; see dhp-sidecar review show %s"
-            PUBLIC_IDS[each.task] = await public_of(self._store, each.task)
+            task = await public_of(self._store, each.task)
             extra = {"task": each.task, "fence": 0}
-            log.warning(template, each.task, visible(reason), each.task[:8], extra=extra)
+            log.warning(template, task, visible(reason), shlex.quote(short_id(task)), extra=extra)
         if len(found) > NAMED_MAX:
             more = counted(len(found) - NAMED_MAX, "more review is", "more reviews are")
             log.warning("%s open; see dhp-sidecar review list", more, extra=PLAIN)

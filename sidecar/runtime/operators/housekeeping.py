@@ -8,8 +8,9 @@ from collections.abc import Collection
 from typing import Protocol
 
 from sidecar.base.errors import StoreError
-from sidecar.base.ports import Cleanup, Gauge, Placement
+from sidecar.base.ports import Cleanup, EntryReader, Gauge, Placement
 from sidecar.host.workspace.marker import displaced_places
+from sidecar.runtime.agent_state.task_ids import public_of
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.ownership.owner import OwnerTable
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
@@ -81,7 +82,7 @@ IDLE_INTERVAL_S, IDLE_INTERVAL_MIN_S = 60.0, 0.5
 IDLE_BATCH = 100
 
 
-class IdleStore(Cleanup, Placement, Protocol):
+class IdleStore(Cleanup, EntryReader, Placement, Protocol):
     """The store operations that ``IdleTaskMonitor`` uses."""
 
 
@@ -128,7 +129,9 @@ class IdleTaskMonitor:
             to_report = {each.task for each in found if self._should_log(each.task, live_names)}
             for each in await self._store.report_idle(found):
                 if each.task in to_report:
-                    self._log_idle(each.task, each.context_id, (self._env.clock.wall_ms() - each.since) // 1000)
+                    await self._log_idle(
+                        each.task, each.context_id, (self._env.clock.wall_ms() - each.since) // 1000
+                    )
             _, found = await self._store.idle_tasks(before_ms, IDLE_BATCH)
 
     def _should_log(self, task: str, live: Collection[str]) -> bool:
@@ -136,9 +139,9 @@ class IdleTaskMonitor:
         name = self._lease.name
         return name == min({name, *live} & {*self._store.replica_names(task, all_too=True)}, default=name)
 
-    def _log_idle(self, task: str, context: str, seconds: int) -> None:
+    async def _log_idle(self, task: str, context: str, seconds: int) -> None:
         template = (
             "task %s: idle, its client has not answered for %d s; it keeps waiting; see dhp-sidecar tasks --idle"
         )
-        fence = self._owners.fence_of(task)
-        log.warning(template, task, seconds, extra={"task": task, "fence": fence, "context": context})
+        fence, public = self._owners.fence_of(task), await public_of(self._store, task)
+        log.warning(template, public, seconds, extra={"task": task, "fence": fence, "context": context})

@@ -23,6 +23,7 @@ from bridge.journal import Draft, Entry, Fence, Kind, Tip, unloaded
 from bridge.jsontext import write
 from bridge.lifecycle import answered
 from bridge.lifecycle.handoff import Handoff
+from bridge.lifecycle.public_ids import named_in
 from bridge.lifecycle.queue import queue_entries
 from bridge.lifecycle.states import GIVEN_UP, State
 from bridge.run.state import Request, RequestKind
@@ -31,6 +32,7 @@ from sidecar.base.failpoints import reach
 from sidecar.base.ports import AgentLink, Inbox, Placement, PushSender, ReplicaCache, TaskCatalog
 from sidecar.base.records import AcceptedMessage, Caller, HandoffRow, Json, KeyRow, ListQuery, SendCall, TaskView
 from sidecar.base.resources import memory
+from sidecar.base.telemetry.context import note_public_id
 from sidecar.base.util.background import fair_timeout
 from sidecar.runtime.agent_state.task_ids import rows_of_dispatch
 from sidecar.runtime.concurrency import KeyedLock
@@ -272,6 +274,7 @@ class OwnerRegistry:
         # A reply is cut to a size, so a short one does not mean the end.
         while more := await read(task, entries[-1].seq if entries else 0, READ_ENTRIES, READ_BYTES):
             entries.extend(more := [*map(unloaded, more)])
+            note_public_id(task, named_in(more))
             size += sum(len(entry.body or b"") for entry in more)
             await memory.reserve(memory.ANSWER_COPIES * size)
             if tip is not None and more[-1].hash == tip.hash:

@@ -48,7 +48,7 @@ from sidecar.base.errors import SidecarError, StoreError
 from sidecar.base.ports import Inbox, JournalStore, KeyValue, TaskCatalog, WorkScan
 from sidecar.base.records import Caller, HandoffRow, SessionRow
 from sidecar.base.resources import memory
-from sidecar.base.telemetry.context import PLAIN, PUBLIC_IDS, LogThrottle
+from sidecar.base.telemetry.context import PLAIN, LogThrottle
 from sidecar.base.util.background import cancel_all, spawn, wait_for_event
 from sidecar.base.util.caches import BoundedDict
 from sidecar.runtime.agent_state.cards import Predecessors
@@ -572,7 +572,6 @@ class RecoveryScanner:
             if not self._needs_settling(row):
                 return
         handoff = Handoff.fold(row.task, entries)
-        PUBLIC_IDS[row.task] = handoff.public
         group = handoff.dispatched.get("group", self._lease.group)
         same_group = group == self._lease.group or await self._predecessors.include(group)
         observe_only = (

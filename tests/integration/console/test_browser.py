@@ -31,9 +31,9 @@ async def abandoned_task(stage) -> str:
     async with RawAgent(puppet := Puppet(stage.web)) as agent:
         sidecar = stage.sidecar(agent.url, log__level="info")
         await stage.ready()
-        params = message(HOSTILE + "w" * 300) | {"configuration": {"returnImmediately": True}}
-        task = (await stage.rpc(sidecar, "SendMessage", params))["task"]["id"]
+        stage.stream(sidecar, "SendStreamingMessage", message(HOSTILE + "w" * 300))
         run = await puppet.next_run()
+        task = run.id
         for number in range(EVENTS):
             artifact = {"artifactId": "a", "name": HOSTILE, "parts": [{"text": f"{number} "}]}
             update = {"taskId": run.id, "contextId": "c" + run.id, "artifact": artifact, "append": number > 0}

@@ -88,4 +88,6 @@ def test_an_escaped_id_is_accepted() -> None:
         def find(self, prefix):
             return [each for each in ("plain-id", "job\x1b[31m\n1") if each.startswith(prefix)]
 
+        find_public, journal_of = find, staticmethod(str)
+
     assert inspect.resolve(Journals(), r"job\x1b[31m\n1") == "job\x1b[31m\n1"
