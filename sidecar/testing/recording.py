@@ -21,6 +21,7 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 from sidecar.testing.processes import DEADLINE_S
 
 Json = dict[str, Any]
+KEEP_ALIVE = {"Prefer": "dhp-keep-alive=2"}  # httpx waits 5 s, and an agent may be silent for longer
 
 
 class Frame(NamedTuple):
@@ -169,21 +170,19 @@ def from_sdk(url: str, params: Json, binding: str = "JSONRPC") -> Recording:
     """Records a send (``params`` has a message) or a subscription (it has an id) made with the SDK client."""
 
     async def source() -> AsyncIterator[tuple[int | None, Json]]:
-        config = ClientConfig(supported_protocol_bindings=[binding])
+        web = httpx.AsyncClient(headers=KEEP_ALIVE)
+        config = ClientConfig(httpx_client=web, supported_protocol_bindings=[binding])
         if binding == "GRPC":
             import grpc.aio  # noqa: PLC0415 - needed only for the gRPC binding
 
             config.grpc_channel_factory = grpc.aio.insecure_channel
-        client = await create_client(url, config)
-        try:
+        async with web, await create_client(url, config) as client:
             if "message" in params:
                 events = client.send_message(ParseDict(params, SendMessageRequest()))
             else:
                 events = client.subscribe(ParseDict(params, SubscribeToTaskRequest()))
             async for event in events:
                 yield None, MessageToDict(event)
-        finally:
-            await client.close()
 
     return Recording(source())
 

@@ -22,6 +22,7 @@ from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, INTERRUPTED, WOR
 from bridge.a2a.protocol.extension import FORGOTTEN, RESTORED, REVIEW, STATUS, UNPROTECTED_FILES, UNRECORDED
 from bridge.advice import command_line
 from bridge.jsontext import object_at, write
+from bridge.lifecycle.public_ids import short_id
 from bridge.lifecycle.states import State
 from sidecar.base.config import OPTIONS, WILDCARDS, Config
 from sidecar.base.config.options import authority, parse
@@ -99,7 +100,7 @@ class Printer:
 
     def command(self, action: str) -> str:
         """Returns a command about the task, with the options that reach its sidecar or store."""
-        words = ["--task", self.task, "TEXT"] if action == "send" else [self.task[:8]]
+        words = ["--task", self.task, "TEXT"] if action == "send" else [short_id(self.task)]
         return command_line(action, words, self._options)
 
     def _report(self, event: Json) -> None:
@@ -244,7 +245,7 @@ def _stored_state(store: str, task: str) -> str:
     from sidecar.ops.readonly import open_journals  # noqa: PLC0415 - the store's libraries
 
     with suppress(SidecarError), open_journals(store) as reader:
-        return view.state if (view := reader.view(task)) else ""
+        return view.state if (view := reader.view(reader.journal_of(task))) else ""
     return ""
 
 
@@ -253,6 +254,7 @@ class _Sender:
         self._args, self._url, self._printer = args, url, printer
         settings = AgentSettings(authorization_file=args.authorization_file, tls=tls, event_bytes_max=1 << 29)
         self._link = HttpAgentLink(url, settings)
+        self._link.may_lack_card = bool(args.url)  # it may be the endpoint's
         authorization = read_authorization(args.authorization_file)
         self._headers = {"authorization": authorization} if authorization else {}
         self._waiting_since, self._wait_announced = time.monotonic(), False

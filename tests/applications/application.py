@@ -57,7 +57,7 @@ class Application:
         package: the one whose version is reported.
         tool: None if it runs no tools for an A2A client.
         reasoning: whether it asks the model to reason, so that the provider checks the signatures.
-        card: the path of its card, if that is not the usual one.
+        card: the path of its card, if that is not the usual one. The sidecar is not told it.
         rpc: the path of its JSON-RPC endpoint.
         protocol: the version of A2A that its client speaks.
         streams: whether its client asks for a stream.

@@ -104,6 +104,7 @@ class _Trial:
             env=launch.env,
             cwd=directory / "project",
             card=application.card,
+            gives_url=False,
             before=ORDINARY_USER if os.geteuid() == 0 else (),
         )
         self.served.web.headers.update(application.headers)

@@ -56,6 +56,7 @@ class Served:
 
     ``{port}`` in the command or in a variable stands for the agent's port. ``options`` are the sidecar's.
     ``card`` is the path of the agent's card, if that is not the usual one. ``before`` starts it all.
+    Without ``gives_url``, the sidecar must find the agent by itself.
 
     Attributes:
         url: where clients reach the agent.
@@ -63,8 +64,9 @@ class Served:
     """
 
     def __init__(
-        self, command, directory, *, sidecar, env=None, options=(), cwd=None, store=None, card="", before=()
-    ):
+        self, command, directory, *, sidecar, env=None, options=(), cwd=None, store=None, card="", before=(),
+        gives_url=True,
+    ):  # fmt: skip
         for name in ("home", "tmp"):
             (directory / name).mkdir(parents=True, exist_ok=True)
         port, self.log_file, self._store = (
@@ -80,7 +82,8 @@ class Served:
         if sidecar:
             front, control = free_port(), free_port()
             ports = ["--port", front, "--control-port", control, "--record-port", free_port(), "--grpc-port", 0]
-            run = [Path(sys.executable).with_name("dhp-sidecar"), "run", "--agent", self.url + card, *ports]
+            agent = ["--agent", self.url + card] if gives_url else []
+            run = [Path(sys.executable).with_name("dhp-sidecar"), "run", *agent, *ports]
             command = [*run, "--store", self._store, *options, "--", *command]
             self.url, self._probe = f"http://127.0.0.1:{front}", f"http://127.0.0.1:{control}/readyz"
         self._command = [str(each).replace("{port}", str(port)) for each in (*before, *command)]
@@ -163,7 +166,9 @@ class Served:
     def _intents(self, task_id):
         with open_journals(self._store) as reader:
             bodies = [
-                json.loads(entry.body) for entry in reader.entries(task_id) if b'"phase"' in (entry.body or b"")
+                json.loads(entry.body)
+                for entry in reader.entries(reader.journal_of(task_id))
+                if b'"phase"' in (entry.body or b"")
             ]
         return [each for each in bodies if each.get("phase") == "intent"]
 

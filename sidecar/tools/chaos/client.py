@@ -25,6 +25,7 @@ from a2a.types import (
 )
 from google.protobuf.json_format import ParseDict
 
+from sidecar.testing.recording import KEEP_ALIVE
 from sidecar.tools.chaos.checks.observations import TERMINAL, state_of
 from sidecar.tools.chaos.history import History, Json
 
@@ -260,7 +261,7 @@ class GatewayClient:
             # httpx's default timeout, but longer for connecting: all clients share one process, which may lag.
             timeout = httpx.Timeout(5.0, connect=30.0)
             self._web = httpx.AsyncClient(
-                event_hooks={"response": [_attach_tap]}, timeout=timeout, trust_env=False
+                event_hooks={"response": [_attach_tap]}, timeout=timeout, trust_env=False, headers=KEEP_ALIVE
             )
             config = ClientConfig(
                 httpx_client=self._web, streaming=self._streaming, supported_protocol_bindings=[self._binding]

@@ -65,7 +65,7 @@ async def test_no_message_is_sent_unless_asked_for(doctor):
     async with LabelledAgent(new_card(), [RPC_1, RPC_03]) as agent:
         code, text = await doctor(agent.url)
         assert (code, agent.runs) == (0, [])
-        assert "JSONRPC 1.0 and 0.3" in line(text, "versions")
+        assert line(text, "versions").endswith("JSONRPC 1.0")  # as its card says
         code, text = await doctor(agent.url, "--send", "hello")
         assert [each["message"]["parts"] for each in agent.runs] == [[{"text": "hello"}]]
         assert (code, '"done"' in line(text, "message")) == (0, True)
@@ -118,7 +118,10 @@ async def test_an_agent_that_only_takes_blocking_messages_is_usable(doctor):
         else:
             await exchange.answer(b"unknown method", 400, "text/plain")
 
-    async with RawAgent(script) as agent:
+    async with RawAgent(script) as agent:  # its card offers streams
+        code, text = await doctor(agent.url, "--send", "ping")
+        assert (code, "was empty" in text) == (1, True)
+    async with RawAgent(script, streaming=False) as agent:
         code, text = await doctor(agent.url)
         assert (code, "not confirmed" in text) == (0, True)
         code, text = await doctor(agent.url, "--send", "ping")

@@ -23,11 +23,11 @@ AFTER_THE_END = {"claimed", "voters", "answered", "push", "pushed"}
 MEMBERS = "members"
 _HELD_IN_SQLITE = """
 SELECT task, kind, body FROM handoffs JOIN entries ON position BETWEEN (id << 32) + 1 AND (id << 32) + committed
-WHERE kind IN ('claimed', 'review', 'answered') ORDER BY position
+WHERE kind IN ('claimed', 'review', 'answered', 'bound') ORDER BY position
 """
 _HELD_IN_POSTGRES = """
 SELECT task, kind, body FROM dhp.handoffs JOIN dhp.entries ON handoffs.id = entries.handoff
-WHERE kind IN ('claimed', 'review', 'answered') ORDER BY seq
+WHERE kind IN ('claimed', 'review', 'answered', 'bound') ORDER BY seq
 """
 
 
@@ -85,15 +85,18 @@ def tasks_in_review(store: Path | str) -> list[str]:
 
 def held_turns(stores: Sequence[Path | str]) -> set[tuple[str, str, str]]:
     """Returns the task, its owner and the reason for each review, and for each release of waiting clients."""
-    found = set()
+    found = set[tuple[str, str, str]]()
     for store in stores:
-        owners: dict[str, str] = {}
+        owners, named, held = dict[str, str](), dict[str, str](), set[tuple[str, str, str]]()
         for task, kind, text in _rows(store, _HELD_IN_SQLITE if isinstance(store, Path) else _HELD_IN_POSTGRES):
             body = json.loads(text or "{}")
             if kind == "claimed":
                 owners[task] = body.get("owner", "")
+            elif "public" in body:
+                named[task] = body["public"]
             elif kind == "review" or body.get("paused"):
-                found.add((task, owners[task], body.get("reason", "") if kind == "review" else RELEASED))
+                held.add((task, owners[task], body.get("reason", "") if kind == "review" else RELEASED))
+        found |= {(named.get(task, task), owner, reason) for task, owner, reason in held}
     return found
 
 
