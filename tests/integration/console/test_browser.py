@@ -40,7 +40,7 @@ async def abandoned_task(stage) -> str:
             await run.streams[-1].event({"artifactUpdate": update})
 
         async def is_stored():
-            return f"{EVENTS - 1} " in json.dumps(await stage.task(sidecar, task))
+            return any(b'"%d "' % (EVENTS - 1) in entry.body for entry in await stage.journal(task))
 
         await wait_for(is_stored, 120)
         assert (await stage.task(sidecar, task))["status"]["state"] == WORKING

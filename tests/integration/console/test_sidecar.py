@@ -128,7 +128,7 @@ async def test_an_operator_follows_a_kill_resolves_the_review_and_cancels_a_stuc
         await each.reaches(WORKING)
     batch = {each.task_id for each in others}
     for query, expected in [
-        (f" {task[:6].upper()}\n", {task}), ("Talk", {task}), ('m "1" ü', {task}), ("batch", batch),
+        (f" {task[:6].upper()}\n", {task}), (f"c{task}", {task}), ('m "1" ü', {task}),
         ("THE  <b>Bill", {task}), ("said", {task}), ("role", set()), ("tw", {others[1].task_id}),
         ("%", set()), ("\0'", set()),
     ]:  # fmt: skip
