@@ -80,7 +80,7 @@ def cases_of(source: str, config: Config) -> list[Case]:
     Raises:
         ConfigError: they cannot be a test.
     """
-    if os.path.lexists(source) or not re.fullmatch(r"[0-9a-fA-F-]+…?", source):
+    if os.path.lexists(source) or re.search(r"/|\.jsonl?\Z", source):
         return _cases(source, _read(Path(source)))
     with open_journals(config.store.url) as reader:
         journals, background = with_earlier(reader, task := resolve(reader, source))

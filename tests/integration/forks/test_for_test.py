@@ -15,7 +15,6 @@ import pytest
 
 from bridge.journal import NO_FENCE, Entry, Kind
 from sidecar.ops.readonly import open_journals
-from sidecar.ops.verify import read_export
 from sidecar.tools.export.for_test import with_values
 from tests.frameworks.environments import python_of
 from tests.integration.forks.project import AGENT, Project
@@ -68,7 +67,7 @@ async def killed(project, export, *options):
 
 
 def tasks_in(export):
-    return [*read_export(export.read_bytes().splitlines()).journals]
+    return [*dict.fromkeys(json.loads(line)["task"] for line in export.read_bytes().splitlines())]
 
 
 async def test_a_second_task_is_replayed_with_its_dice_and_its_wait_but_draws_its_own_secret(start):

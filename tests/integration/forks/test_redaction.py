@@ -9,7 +9,6 @@ from contextlib import closing, suppress
 
 import pytest
 
-from bridge.journal import from_line
 from bridge.workspace.history import chunks_of
 from sidecar.ops.verify import read_export
 from tests.integration.local.conftest import AGENT, Local
@@ -71,7 +70,7 @@ class Project(Local):
             for how in ((), ["--include-secrets"], ["--redact"])
         ]
         assert (default.status, default.out) == ((2, "") if "the task has" in plain.err else (0, plain.out))
-        assert (plain.status, redacted.status, from_line(plain.out.splitlines()[0].encode())[0]) == (
+        assert (plain.status, redacted.status, json.loads(plain.out.splitlines()[0])["task"]) == (
             0,
             0,
             seen.task_id,
