@@ -31,16 +31,16 @@ async def abandoned_task(stage) -> str:
     async with RawAgent(puppet := Puppet(stage.web)) as agent:
         sidecar = stage.sidecar(agent.url, log__level="info")
         await stage.ready()
-        params = message(HOSTILE + "w" * 300) | {"configuration": {"returnImmediately": True}}
-        task = (await stage.rpc(sidecar, "SendMessage", params))["task"]["id"]
+        stage.stream(sidecar, "SendStreamingMessage", message(HOSTILE + "w" * 300))
         run = await puppet.next_run()
+        task = run.id
         for number in range(EVENTS):
             artifact = {"artifactId": "a", "name": HOSTILE, "parts": [{"text": f"{number} "}]}
             update = {"taskId": run.id, "contextId": "c" + run.id, "artifact": artifact, "append": number > 0}
             await run.streams[-1].event({"artifactUpdate": update})
 
         async def is_stored():
-            return f"{EVENTS - 1} " in json.dumps(await stage.task(sidecar, task))
+            return any(b'"%d "' % (EVENTS - 1) in entry.body for entry in await stage.journal(task))
 
         await wait_for(is_stored, 120)
         assert (await stage.task(sidecar, task))["status"]["state"] == WORKING
