@@ -273,6 +273,7 @@ class AcceptedMessage:
         since: the message's ``streams.input_label`` if it is not journalled yet. Events after ``after`` may then
             still belong to an earlier message.
         caller: for a later message, the caller as which its sender was authorized.
+        is_unchecked: its sender may see nothing of the journal until the agent has accepted it.
     """
 
     task_id: str
@@ -282,6 +283,7 @@ class AcceptedMessage:
     key: KeyRow
     since: str = ""
     caller: Caller | None = None
+    is_unchecked: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -57,7 +57,7 @@ class RuntimeTaskService:
         self._ownership, self._bypass, self._queries, self.receivers = ownership, bypass, reading, receivers
         self._access, self._intake, self._forwarder = access, intake, forwarder
         self._bindings, self.run_ids = bindings, agent.run_ids
-        self.tail = hub.tail
+        self.tail, self.judges_answer = hub.tail, forwarder.judges_answer
         self.get = reading.get
         self.holder = reading.holder
         self.moved_to = reading.moved_to

@@ -12,6 +12,7 @@ import asyncio
 import itertools
 
 from tests.integration.support.raw_agent import Exchange, Json, RawAgent
+from tests.integration.support.scripted import stream
 
 VERSIONS = ("1.0", "0.3")
 PLACES = {"/rpc": "JSONRPC", "/rest": "HTTP+JSON"}
@@ -31,24 +32,25 @@ async def obliging(exchange: Exchange) -> None:
     if exchange.path.partition("?")[0].endswith(("/extendedAgentCard", "/v1/card")):
         await exchange.answer(b'{"name":"raw"}')
         return
+    if exchange.path.startswith("/rest") and "/tasks" in exchange.path and exchange.method != "HEAD":
+        await exchange.answer(b'{"error":{"code":404,"status":"NOT_FOUND","message":"Task not found"}}', 404)
+        return
     if not exchange.path.startswith("/rpc") or not is_call(exchange):
         body = b"" if exchange.method == "HEAD" else exchange.body
         await exchange.answer(body, content_type="application/octet-stream")
         return
-    if exchange.rpc["method"] != "SendStreamingMessage":
+    if exchange.rpc["method"] not in ("SendMessage", "SendStreamingMessage"):
         await exchange.answer(exchange.frame(error={"code": -32001, "message": "Task not found"}))
         return
     ids = {"taskId": f"t{next(_numbers)}", "contextId": "c"}
     artifact = {"artifactId": "a", "parts": [{"text": "hello"}]}
     asks = "ask" in str(exchange.rpc["params"]["message"].get("parts"))
-    await exchange.head()
-    await exchange.event(
-        {"task": {"id": ids["taskId"], "contextId": "c", "status": {"state": "TASK_STATE_WORKING"}}}
-    )
-    await exchange.event({"artifactUpdate": {**ids, "artifact": artifact, "lastChunk": True}})
     state = "TASK_STATE_INPUT_REQUIRED" if asks else "TASK_STATE_COMPLETED"
-    await exchange.event({"statusUpdate": {**ids, "status": {"state": state}}})
-    await exchange.end()
+    await stream(
+        {"task": {"id": ids["taskId"], "contextId": "c", "status": {"state": "TASK_STATE_WORKING"}}},
+        {"artifactUpdate": {**ids, "artifact": artifact, "lastChunk": True}},
+        {"statusUpdate": {**ids, "status": {"state": state}}},
+    )(exchange)
 
 
 def offered() -> list[Json]:

@@ -89,6 +89,18 @@ def find(headers: Mapping[str, str], declared: Collection[str] = ()) -> Pairs:
     return sorted(found)
 
 
+def differ_only_in_proofs(first: Pairs, later: Pairs, declared: Collection[str]) -> bool:
+    """Returns whether two requests may be one caller's, who signs or pays for each of them anew."""
+
+    def names_caller(name: str, value: str) -> bool:
+        if name == "authorization":
+            return " " not in value or value.startswith(("bearer ", "basic ", "dpop "))
+        return name in declared or name.startswith("cookie") or CALLER_CREDENTIAL.search(name) is not None
+
+    has_same_names = [name for name, _ in first] == [name for name, _ in later]
+    return has_same_names and not any(names_caller(*pair) for pair in {*first} ^ {*later})
+
+
 def digest(value: object) -> str:
     """Returns a 128-bit digest of a credential, or of the whole result of ``find``."""
     return sha256(ascii(value).encode()).hexdigest()[:32]

@@ -88,6 +88,11 @@ class RunEnd:
         """Whether the agent rejected the credentials."""
         return self.status in REFUSALS
 
+    @property
+    def needs_client(self) -> bool:
+        """Whether only the client can make the request succeed, with other credentials or another payment."""
+        return self.refuses_caller or self.status == 402
+
 
 class AgentRun(Protocol):
     """One request to the agent: a new run, a follow-up, or a subscription to a run in progress."""

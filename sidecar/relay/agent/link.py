@@ -421,7 +421,7 @@ class HttpAgentLink(AgentMonitor):
         if answer.kind is EndKind.TOO_LARGE:
             raise AgentTooLarge(f"{method}: {answer.kind}: {answer.detail}")
         status = f" {answer.status}" if answer.status else ""
-        kind = AgentRefuses if answer.refuses_caller else AgentBusy if answer.busy else AgentError
+        kind = AgentRefuses if answer.needs_client else AgentBusy if answer.busy else AgentError
         if kind is AgentError and (
             answer.error.get("code") in _UNSUPPORTED_CODES if answer.error else answer.status in _NO_ROUTE
         ):

@@ -381,11 +381,8 @@ class Operations:
         """Yields the events that follow a message (§3.1.2), until its stream ends."""
         length = check.history_length(check.section(call.params, "configuration"))
         streamer = TaskStreamer(self._tasks, sent.task_id, call.extensions)
-        async with aclosing(self._tasks.tail(sent.task_id, sent.after, since=sent.since, tap=call.tap)) as tail:
+        async with aclosing(self._tail(sent, call)) as tail:
             async for batch in tail:
-                if batch[0].headers:
-                    call.response_headers.relayed = batch[0].headers
-                    continue
                 frames = await streamer.frames(batch)
                 yield frames if length is None else [trim_history(frame, length) for frame in frames]
         call.quota.remove_task(sent.task_id)
@@ -403,6 +400,8 @@ class Operations:
             call.quota.remove_task(sent.task_id)
         if message is not None or (call.tap is not None and call.tap.is_delivered):
             return message or b""
+        if sent.is_unchecked and not seen:
+            await self._check_sender(call)
         task = await self._tasks.get(task_id, sent.caller or call.caller, length, 0 if immediately else seen)
         return b"%b%b}" % (TASK, await TaskStreamer(self._tasks, task_id, call.extensions).task(task))
 
@@ -446,6 +445,9 @@ class Operations:
             return replace(sent, caller=caller)
 
         try:
+            journal = await self._tasks.locate(task_id, call.caller) if call.tap is not None else ""
+            if journal and await self._service.judges_answer(journal, task_id, call.caller, call.headers):
+                return replace(await send(journal, call.caller), is_unchecked=True)
             return (await self._call_or_follow(task_id, call, Use.CHANGE, send))[1]
         except MayContinue:
             pass
@@ -516,19 +518,33 @@ class Operations:
 
         return (await self._call_or_follow(public, call, Use.PUSH, of_task))[1]
 
+    async def _tail(self, sent: AcceptedMessage, call: Call) -> AsyncGenerator[list[Frame], None]:
+        """Yields the journal's events for a message, except those of the agent's own response."""
+        tap, is_unchecked = call.tap, sent.is_unchecked
+        async with aclosing(self._tasks.tail(sent.task_id, sent.after, since=sent.since, tap=tap)) as tail:
+            async for batch in tail:
+                if is_unchecked and tap is not None and not tap.position:
+                    await self._check_sender(call)
+                is_unchecked = False
+                if batch[0].headers:
+                    call.response_headers.relayed = batch[0].headers
+                else:
+                    yield batch
+
+    async def _check_sender(self, call: Call) -> None:
+        """Raises unless the sender of a later message may read its task."""
+        read = partial(self._tasks.get, history_length=0)
+        await self._call_or_follow(call.params["message"]["taskId"], call, Use.READ, read)
+
     async def _wait(
         self, sent: AcceptedMessage, call: Call, *, immediately: bool
     ) -> tuple[bytes | None, str, int]:
         """Waits until a blocking send can return: the Message, or else the task's id and its last position."""
         messages: list[bytes] = []
-        tail = self._tasks.tail(sent.task_id, sent.after, since=sent.since, tap=call.tap)
         silence = asyncio.timeout(None)
         try:
-            async with aclosing(tail), silence:
+            async with aclosing(self._tail(sent, call)) as tail, silence:
                 async for batch in tail:
-                    if batch[0].headers:
-                        call.response_headers.relayed = batch[0].headers
-                        continue
                     for frame in batch:
                         if is_message(frame.event):
                             messages.append(frame.event)

@@ -324,8 +324,7 @@ class Responder:
             )
         else:
             response = BlockingResponse(send, keep_alive_s, wire_format.media, headers)
-        if operation.kind == "send":
-            call = _with_tap(call, response, is_quiet=not applied)
+        call = _with_tap(call, response, is_quiet=not applied) if operation.kind == "send" else call
 
         async def work() -> None:
             sent: AcceptedMessage | None = None

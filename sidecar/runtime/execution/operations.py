@@ -189,9 +189,9 @@ class AgentOperations:
                 self.relay.set_context(handoff.task_id, {}, {})
                 return EarlierTasks(OTHER_AGENT if earlier else "", before_ms=handoff.fork["began"])
         self.relay.set_context(context.name, context.tasks, context.known)
-        self._conversation = check = ConversationCheck(
-            self._env, self._agent, self._lookup, self.relay, request.headers or self.client.headers()
-        )
+        may_spend = self.client.has_credentials and handoff.attempts <= 1 and config.restore_mode != REPLAY
+        headers = None if may_spend else request.headers or self.client.headers()
+        self._conversation = check = ConversationCheck(self._env, self._agent, self._lookup, self.relay, headers)
         reason = await check.before_run(context.views, rerun=request.kind is RequestKind.RESUME)
         others = [each for each in context.views or () if each.task_id != handoff.task_id]
         previous = None if context.views is None else "".join(each.task_id for each in others[:1])

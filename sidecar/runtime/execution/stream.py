@@ -320,5 +320,5 @@ class TurnStream:
             detail=end.detail,
             busy=end.busy,
             retry_after_ms=int(end.retry_after_s * 1000),
-            refuses_caller=end.refuses_caller,
+            refuses_caller=end.needs_client,
         )

@@ -144,15 +144,16 @@ class ConversationCheck:
     """Detects whether a run's agent has lost the conversation's earlier turns.
 
     Args:
-        headers: the headers for requests to the agent.
+        headers: the headers for requests to the agent; None if it must not be asked with them.
 
     Attributes:
         is_inherited: the loss that ``before_run`` has found is only that of an earlier turn at this process.
     """
 
     def __init__(
-        self, env: Environment, agent: LocalAgent, lookup: ContextLookup, relay: Relay, headers: Mapping[str, str]
-    ) -> None:
+        self, env: Environment, agent: LocalAgent, lookup: ContextLookup, relay: Relay,
+        headers: Mapping[str, str] | None,
+    ) -> None:  # fmt: skip
         self._env, self._agent, self._lookup = env, agent, lookup
         self._relay, self._headers = relay, headers
         self._deferred: _DeferredCheck | None = None
@@ -198,9 +199,8 @@ class ConversationCheck:
                 self._relay.note_forgotten(reason)
             elif await self._lacks_previous(turns):
                 deferred = _DeferredCheck.KEEPS_TASKS
-        if agent_task and (
-            deferred is _DeferredCheck.KEEPS_TASKS or (self._acts_on_doubt and self._agent.keeps_tasks is None)
-        ):
+        is_unknown = self._acts_on_doubt and self._agent.keeps_tasks is None
+        if agent_task and (deferred is _DeferredCheck.KEEPS_TASKS or is_unknown):
             self._agent.keeps_tasks = not await self._agent_lacks_task(agent_task)
         if deferred is _DeferredCheck.KEEPS_TASKS and (self._agent.keeps_tasks or not agent_task):
             self._relay.note_forgotten(AGENT_RESTARTED)
@@ -250,6 +250,8 @@ class ConversationCheck:
 
     async def _agent_lacks_task(self, agent_task: str, agent_context: str = "") -> bool:
         """Whether the agent says that it has no such task. An error or silence is no evidence."""
+        if self._headers is None:
+            return False
         try:
             async with fair_timeout(AGENT_QUERY_TIMEOUT_S):
                 task = await self._agent.link.get(

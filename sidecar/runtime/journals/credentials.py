@@ -11,7 +11,7 @@ import secrets
 from collections.abc import Mapping
 from typing import Any, Final
 
-from bridge.a2a.auth.credentials import Credentials, Pairs, declared_names, find
+from bridge.a2a.auth.credentials import Credentials, Pairs, declared_names, differ_only_in_proofs, find
 from bridge.a2a.protocol.routes import ROUTE
 from bridge.lifecycle import answered
 from sidecar.base.errors import ConfigError, SecretUnreadable
@@ -90,6 +90,11 @@ class ClientCredentials:
     def secrets_of(self, headers: Mapping[str, str]) -> Pairs:
         """Returns the credentials among a request's headers."""
         return find(headers, declared_names(self._link.card))
+
+    def may_be_same_caller(self, body: Mapping[str, Any], headers: Mapping[str, str]) -> bool:
+        """Returns whether a request has credentials, and differs from an entry's only in its proofs."""
+        first, later = self.secrets_of(self.stored_headers(body) or {}), self.secrets_of(headers)
+        return bool(later) and differ_only_in_proofs(first, later, declared_names(self._link.card))
 
     def credentials_of(self, headers: Mapping[str, str]) -> Credentials:
         """Returns the digests of a request's credentials."""

@@ -16,6 +16,7 @@ from bridge.a2a.protocol.dialect import AUTH_REQUIRED, CANCELED, ENDS_STREAM, st
 from bridge.a2a.protocol.extension import URI
 from bridge.a2a.protocol.faults import ERRORS, A2AFault
 from bridge.a2a.protocol.params import PAGE_SIZE_MAX
+from bridge.entries import parse_entry
 from bridge.jsontext import parse
 from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.states import FINAL, State
@@ -119,6 +120,14 @@ class Forwarder:
             return _rejects_request(answer)
         count = answer.get("totalSize", len(tasks_in(answer)) if "tasks" in answer else 0)
         return bool(self._credentials.secrets_of(headers)) or not isinstance(count, int) or count >= total
+
+    async def judges_answer(self, task: str, public: str, caller: Caller, headers: Mapping[str, str]) -> bool:
+        """Returns whether the agent judges a message itself. A question about its sender could spend a proof."""
+        if not (self._access.agent_decides and self._agent.link.ready and self._credentials.secrets_of(headers)):
+            return False
+        run = await self._run_here(task, public, caller)
+        first = await self._store.entries(task, 0, 1) if run is not None and run.state is State.SUSPENDED else ()
+        return bool(first) and self._credentials.may_be_same_caller(parse_entry(first[0]), headers)
 
     async def _run_here(self, task: str, public: str, caller: Caller) -> TaskAccess | None:
         """Returns the facts of a caller's task if the local agent has its run under the public id."""

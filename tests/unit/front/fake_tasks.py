@@ -131,7 +131,7 @@ class FakeTasks:
     async def forward_get(self, *_):
         return False
 
-    forward_list = forward_cancel = names_foreign_task = forward_get
+    forward_list = forward_cancel = names_foreign_task = judges_answer = forward_get
 
     async def takes_cursor(self, task_id):
         return True
