@@ -111,7 +111,9 @@ class RuntimeTaskService:
         self, query: ListQuery, caller: Caller, headers: Mapping[str, str], own: Relayed
     ) -> bool:
         """See ``Forwarder.list``."""
-        return await self._store.once_started(lambda: self._forwarder.list(query, caller, headers, own))
+        return await self._store.once_started(
+            lambda: self._forwarder.list(self._lease.group, query, caller, headers, own)
+        )
 
     async def forward_cancel(
         self, task_id: str, params: Json, caller: Caller, headers: Mapping[str, str], own: Relayed

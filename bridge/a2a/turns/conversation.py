@@ -47,13 +47,14 @@ class TaskTurns:
         questions: the statuses in which the agent asked for input.
         has_chosen_id: the client chose the task's id.
         is_unary: the client did not stream.
+        follows: its first message has continued an ended task.
     """
 
     def __init__(self, task_id: str) -> None:
         self.task_id, self.public = task_id, public_id(task_id)
         self.turns: list[Turn] = []
         self.questions: list[Json] = []
-        self.has_chosen_id = self.is_unary = False
+        self.has_chosen_id = self.is_unary = self.follows = False
         self._replies: list[str] = []
         self._has_replied = False
         self._fold = TaskFold()
@@ -88,6 +89,7 @@ class TaskTurns:
         if kind is Kind.DISPATCHED:
             self.turns.append(Turn(body["intent"]["inputs"]))
             self.has_chosen_id, self.is_unary = bool(chosen_id(body)), bool(body.get("unary"))
+            self.follows = "follows" in body
         elif kind is Kind.BOUND:
             self.public = body.get("public", self.public)
         elif kind is Kind.INPUT and self.state != AUTH_REQUIRED:

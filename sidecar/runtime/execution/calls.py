@@ -411,7 +411,8 @@ class TaskAgentClient(StoredHeaders):
         ids = None if own is None else changed_ids(params, source)
         if ids is not None and "contextId" in ids and not source["message"].get("contextId"):
             is_implied = is_later and relay is not None and ids["contextId"] == relay.ids.public_context
-            if is_implied or any(map(_SIGNS_BODY.search, headers)):
+            scheme = headers.get("authorization", "").partition(" ")[0].lower()
+            if is_implied or any(map(_SIGNS_BODY.search, [*headers, scheme])):
                 del ids["contextId"]
         if tap is not None:
             is_unseen = relay is not None and (is_later or not (relay.run.shown.begun or relay.run.shown.replies))

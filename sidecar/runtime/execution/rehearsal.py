@@ -116,7 +116,7 @@ class Rehearsal:
         part_ids = PartIds(task.questions, self._env.config.record.rules().masks)
         again, differs = TaskTurns(task.task_id), False
         await self._offer_server_ids(run)
-        first_id = ids.others.get(ids.public_task, "")  # the message has continued an ended task
+        first_id = ids.others.get(ids.public_task, "") if task.follows else ""
         if task.has_chosen_id and not first_id:
             question = Question("GetTask", in_tenant(self._tenant, id=ids.public_task), self._headers)
             first_id = id_for_run(ids.public_task, (await query_local_agent(self._link, question)).answer)
@@ -131,7 +131,7 @@ class Rehearsal:
                 params["message"].setdefault("taskId", first_id)
             delivery, events = self._agent.workers.expect(run), list[Json]()
             params, headers = part_ids.to_agent(params), tagged(self._headers, run.token, rerun=True)
-            unary = unary_message(params, turn.params) if task.is_unary else None
+            unary = unary_message(params, turn.params) if turn.params.get("unary", task.is_unary) else None
             try:
                 status = await self._send(params, unary, ids, headers, events)
             except AgentError as error:

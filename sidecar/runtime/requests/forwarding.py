@@ -34,6 +34,7 @@ from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.journals.streams import StreamHub
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.requests.access import KNOWN_WAITS_S, AccessControl
+from sidecar.runtime.requests.listing import note_listed
 from sidecar.runtime.requests.reads import RequestStore, TaskQueries
 
 CATCH_UP_S = 1.5
@@ -100,7 +101,9 @@ class Forwarder:
             await self._ownership.cancel(task, body)
         return True
 
-    async def list(self, query: ListQuery, caller: Caller, headers: Mapping[str, str], own: Relayed) -> bool:
+    async def list(
+        self, group: str, query: ListQuery, caller: Caller, headers: Mapping[str, str], own: Relayed
+    ) -> bool:
         """Forwards a ListTasks, unless the journal has tasks that the agent's process has not run as they are."""
         process, store = self._agent.process, self._store
         if is_authenticated(caller.principal) or await self._access.has_closed_groups():
@@ -119,7 +122,9 @@ class Forwarder:
         if isinstance(answer, RunEnd):
             return _rejects_request(answer)
         count = answer.get("totalSize", len(tasks_in(answer)) if "tasks" in answer else 0)
-        return bool(self._credentials.secrets_of(headers)) or not isinstance(count, int) or count >= total
+        has_credentials = bool(self._credentials.secrets_of(headers))
+        await note_listed(store, group, has_credentials=has_credentials)
+        return has_credentials or not isinstance(count, int) or count >= total
 
     async def judges_answer(self, task: str, public: str, caller: Caller, headers: Mapping[str, str]) -> bool:
         """Returns whether the agent judges a message itself. A question about its sender could spend a proof."""

@@ -31,6 +31,18 @@ COUNTED_MAX = 2000
 FOLD_AGE_S = 2.0
 
 
+def _key_of_note(group: str, *, has_credentials: bool) -> str:
+    return listing_key(group, "with credentials" if has_credentials else "anonymously")
+
+
+async def note_listed(store: RequestStore, group: str, *, has_credentials: bool) -> None:
+    """Notes that a group's agent has answered a client's own ListTasks, for when it is down."""
+    name = _key_of_note(group, has_credentials=has_credentials)
+    with suppress(StoreError):
+        if await store.get_value(name) != Answer.FOUND:
+            await store.put_value(name, Answer.FOUND.value)
+
+
 class TaskLister:
     """Selects one page for one request.
 
@@ -162,7 +174,7 @@ class TaskLister:
 
     async def _ask(self, group: str, headers: Mapping[str, str], *, has_credentials: bool) -> Reply:
         """Asks a group's agent, and notes its answer. While it is silent, the last noted answer stands."""
-        name = listing_key(group, "with credentials" if has_credentials else "anonymously")
+        name = _key_of_note(group, has_credentials=has_credentials)
         noted = await self._store.get_value(name)
         question = Question("ListTasks", in_tenant(self._caller.tenant, pageSize=1, historyLength=0), headers)
         reply = await self._access.query_agent(question, TaskAccess(group=group), known=noted == Answer.FOUND)

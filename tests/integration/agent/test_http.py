@@ -59,7 +59,12 @@ def failing(code, body=b"slow down", content_type="text/plain", **headers):
 async def completes(exchange: Exchange) -> None:
     """Answers any request with a completed Task."""
     whole = task(COMPLETED)
-    if "/" in exchange.rpc.get("method", ""):
+    if exchange.method == "GET":
+        await exchange.answer(json.dumps(whole["task"]).encode())
+        return
+    if exchange.rpc.get("method") == "GetTask":
+        whole = whole["task"]
+    elif "/" in exchange.rpc.get("method", ""):
         whole = whole["task"] | {"kind": "task", "status": {"state": "completed"}}
     await exchange.answer(exchange.frame(whole) if exchange.path == "/rpc" else json.dumps(whole).encode())
 
@@ -228,7 +233,7 @@ async def test_cookie_and_query_outlive_the_sidecar(stage: Stage) -> None:
         canceled = await send(stage, at, "CancelTask", {"id": public}, query, Cookie="own=1")
         assert canceled.json()["result"]["status"]["state"] == "TASK_STATE_CANCELED"
         assert replicas.states == {"t0": "TASK_STATE_CANCELED"}
-        assert {each.path for each in agent.requests} == {"/rpc" + query}
+        assert all(each.path.endswith(query) for each in agent.requests if "cookie" in each.headers)
         assert not any("dhp-query" in each.headers for each in agent.requests)
     assert b"hush" not in on_disk(stage)
 

@@ -49,7 +49,7 @@ async def test_direct_and_proxied_answers_agree(stage, version, seeds):
             ]
             assert carried(proxied) == carried(direct), behaviour
             assert all_text(find(proxied, "artifact")).count(behaviour.words[0]) <= 1, behaviour
-            if behaviour.order != "messages only":
+            if behaviour.order not in ("messages only", "no terminal status"):
                 assert "completed" in find(proxied, "state")[-1].lower(), behaviour
 
             direct, proxied = [

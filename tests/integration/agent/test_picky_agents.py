@@ -122,7 +122,8 @@ async def test_a_repeated_first_message_is_not_a_second_one(stage):
 
     await wait_for(has_three)
     stage.go()
-    assert [each["status"]["state"] for each in await asyncio.gather(*calls)] == ["completed"] * 3
+    results = await asyncio.gather(*calls)
+    assert [each.get("status", {}).get("state") for each in results] == ["completed"] * 3, results
     assert acted(stage) == [(task, "hold")]
 
 

@@ -115,7 +115,7 @@ async def test_every_card_and_redirect_leads_to_the_sidecar(stage: Stage) -> Non
                 assert f":{port}" not in got.text
                 assert (URI in got.text) == (name == "one")
                 same = await stage.web.get(at.url + path, headers={"If-None-Match": got.headers["etag"]})
-                assert same.status_code == 304
+                assert same.status_code == 304, path
             head = await stage.web.head(at.url + theirs[0])
             assert head.headers["content-length"] == str(len((await stage.web.get(at.url + theirs[0])).content))
             listed = (await stage.web.get(f"{at.url}/agents")).json()["agents"]

@@ -58,11 +58,11 @@ async def test_a_page_has_the_same_cors_permissions_as_at_the_agent(stage: Stage
 
 
 async def test_cors_responses_are_unchanged_while_the_agent_is_down(stage: Stage) -> None:
-    agent = stage.agent("echo", "--pages", PAGE)
+    agent = stage.agent("input", "--pages", PAGE)
     at = stage.sidecar(agent)
     await stage.ready()
     before = await both(stage, at, PAGE)
-    task = (await stage.rpc(at, "SendMessage", message("hello")))["task"]["id"]
+    task = (await stage.rpc(at, "SendMessage", message("questions=1")))["task"]["id"]
     agent.kill()
     preflight = await stage.web.options(at.url + at.rpc_path, headers={"Origin": PAGE} | PREFLIGHT_HEADERS)
     body = {"jsonrpc": "2.0", "id": 1, "method": "GetTask", "params": {"id": task}}

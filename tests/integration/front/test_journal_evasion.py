@@ -51,7 +51,7 @@ DISGUISED = [
 
 
 class Everybody:
-    problem = None
+    problem, verified_header = None, b""
 
     async def principal(self, scope: Scope) -> str:
         return "token:ada"

@@ -29,8 +29,9 @@ class Shop(RawAgent):
         self.tasks, self.worked, self.go = {}, [], asyncio.Event()
         self.ids, self.admits, self._runs = ids, lambda _: 0, set()
 
-    async def crash(self):
+    async def crash(self, stage, sidecar):
         async with self.down():
+            await wait_for(lambda: stage.reasons(sidecar))
             for run in self._runs:
                 run.cancel()
             self.tasks.clear()
@@ -141,7 +142,7 @@ async def test_a_proof_that_is_good_once_reaches_the_agent_only_with_its_request
         assert last_of(await call(stage, sidecar, method, message("yes", taskId=task), prove)) == (task, COMPLETED)
         assert last_of(await call(stage, sidecar, method, message("more", contextId="c"), prove))[1] == COMPLETED
         assert (await call(stage, sidecar, "GetTask", {"id": task}, prove)).json()["result"] == shop.tasks[task]
-        assert len(shop.requests) == 4
+        assert [request.rpc["method"] for request in shop.requests] == [*[method] * 3, "GetTask"]
     await stage.verify()
 
 
@@ -162,7 +163,7 @@ async def test_a_recovery_sends_the_signed_request_again(stage: Stage, method):
         shop.admits, sidecar = checks_signature, await started(stage, shop)
         sent = asyncio.ensure_future(call(stage, sidecar, method, message("hold"), signed))
         await wait_for(lambda: shop.worked)
-        await shop.crash()
+        await shop.crash(stage, sidecar)
         shop.go.set()
         assert last_of(await sent)[1] == COMPLETED
         assert len({request.body for request in shop.messages}) == 1
@@ -175,7 +176,7 @@ async def test_a_task_whose_payment_is_spent_waits_for_its_client(stage: Stage, 
         shop.admits, sidecar = paywall(), await started(stage, shop)
         sent = asyncio.ensure_future(call(stage, sidecar, method, message("hold"), paid))
         await wait_for(lambda: shop.worked)
-        await shop.crash()
+        await shop.crash(stage, sidecar)
         shop.go.set()
 
         async def waiting():
@@ -202,7 +203,7 @@ async def test_a_second_agent_of_the_server_is_protected_at_its_own_path(stage: 
         sidecar = await started(stage, shop)
         sent = asyncio.ensure_future(call(stage, sidecar, "SendStreamingMessage", message("hold"), path="/two"))
         await wait_for(lambda: shop.worked)
-        await shop.crash()
+        await shop.crash(stage, sidecar)
         shop.go.set()
         assert (last_of(await sent)[1], shop.worked) == (COMPLETED, [("/two", "hold")] * 2)
 
@@ -214,7 +215,7 @@ async def test_the_agents_own_methods_take_the_id_of_the_first_run(stage: Stage,
         seen = stage.stream(sidecar, "SendStreamingMessage", message("hold"))
         assert await wait_for(lambda: seen.task_id) in shop.tasks
         if is_killed:
-            await shop.crash()
+            await shop.crash(stage, sidecar)
         shop.go.set()
         await seen.ended()
         assert (seen.completed, seen.task_id in shop.tasks) == (True, not is_killed)
@@ -226,7 +227,7 @@ async def test_an_id_that_an_agent_gives_twice_is_replaced(stage: Stage):
     async with Shop(count(1)) as shop:
         sidecar = await started(stage, shop)
         first = (await stage.rpc(sidecar, "SendMessage", message("one")))["task"]
-        await shop.crash()
+        await shop.crash(stage, sidecar)
         shop.ids = count(1)
         await stage.ready()
         second = (await stage.rpc(sidecar, "SendMessage", message("two")))["task"]
@@ -242,7 +243,7 @@ async def test_a_message_to_an_ended_task_is_the_agents_to_take_and_is_protected
         assert (await stage.rpc(sidecar, "SendMessage", message("two", taskId=task)))["task"] == shop.tasks[task]
         seen = stage.stream(sidecar, "SendStreamingMessage", message("hold", taskId=task))
         await wait_for(lambda: seen.frames)
-        await shop.crash()
+        await shop.crash(stage, sidecar)
         shop.go.set()
         await seen.ended()
         assert (seen.task_id, seen.completed, seen.text) == (task, True, "did hold")

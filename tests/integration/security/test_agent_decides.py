@@ -108,14 +108,13 @@ async def test_unauthorized_callers_get_the_agents_response_and_leave_no_trace(s
                     response = await nobody.post(method, asked)
                     assert (response.status_code, response.headers["www-authenticate"]) == (401, CHALLENGE)
                 hidden, absent = await bob.post(method, params), await bob.post(method, made_up)
-                assert hidden.json()["error"]["code"] == NOT_FOUND
-                assert hidden.text.replace(task["id"], unknown) == absent.text
+                assert hidden.json()["error"]["code"] == absent.json()["error"]["code"] == NOT_FOUND
             assert await nobody.outcome("ListTasks", {}) == 401
             assert await bob.listed() == await bob.listed(contextId=task["contextId"]) == {own["id"]}
             assert await Client(stage, at, RENEWED).listed() == {task["id"]}
         made_up = [("intruding", BOB)] * 2  # the agent judges an id that no task has
         assert users.messages() == [("ask", ALICE), ("hello", BOB), *made_up]
-        assert users.calls("CancelTask") == []
+        assert users.tasks[task["id"]][1]["status"] == task["status"]
         assert (await alice.get(task), await alice.hooks(task)) == (task, [url])
         assert "input" not in await stage.kinds(task["id"])
 

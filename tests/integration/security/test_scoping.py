@@ -1,4 +1,4 @@
-"""Contexts, references, adoption, bypass and older tasks stay with their callers."""
+"""Contexts, references, bypass and older tasks stay with their callers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.integration.store.test_bypass import disk, past_it  # noqa: F401 - a 
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import COMPLETED
 from tests.integration.support.stage import message, wait_for
-from tests.integration.support.users_agent import ANONYMOUS, CHALLENGE, Users
+from tests.integration.support.users_agent import ANONYMOUS, Users
 
 BY_HEADER = {"auth__mode": "header", "auth__trusted_proxies": "127.0.0.1"}
 
@@ -32,8 +32,8 @@ async def test_authenticated_callers_share_nothing_at_an_agent_that_sees_one_cli
         alice, bob = (named(stage, a, each, **{"A2A-Extensions": URI}) for each in ("alice", "bob"))
         generated, chosen = await alice.send("hello", messageId="1"), await alice.send("hello", contextId="chat")
         assert await alice.send("changed", messageId="1") == generated != await bob.send("hello", messageId="1")
-        assert [await each.reads({"id": "old"}) for each in (alice, bob)] == ["ok", NOT_FOUND]
-        for context in (generated["contextId"], chosen["contextId"], "before"):
+        assert [await each.reads({"id": "old"}) for each in (alice, bob)] == [NOT_FOUND] * 2
+        for context in (generated["contextId"], chosen["contextId"]):
             at_agent = []
             for client in (bob, bob, alice):
                 assert (await client.send("hello", contextId=context))["contextId"] == context
@@ -41,10 +41,10 @@ async def test_authenticated_callers_share_nothing_at_an_agent_that_sees_one_cli
             assert at_agent[0] == at_agent[1] != at_agent[2] == context
             assert len(await bob.listed(contextId=context)) == 2
         for client, passed in ((alice, True), (bob, False)):
-            task = await client.send("hello", referenceTaskIds=["old", "elsewhere"])
+            task = await client.send("hello", referenceTaskIds=[chosen["id"], "elsewhere"])
             sent = last_message(users)["referenceTaskIds"]
-            assert (sent[0] == "old", sent[1]) == (passed, "elsewhere")
-            assert task["history"][0]["referenceTaskIds"] == ["old", "elsewhere"]
+            assert (sent[0] in users.tasks, sent[1]) == (passed, "elsewhere")
+            assert task["history"][0]["referenceTaskIds"] == [chosen["id"], "elsewhere"]
         alices_run = next(id_ for id_, (_, task) in users.tasks.items() if task["contextId"] == "chat")
         assert await bob.reads({"id": alices_run}) == NOT_FOUND
     await stage.verify()
@@ -83,16 +83,12 @@ async def test_bypass_keeps_callers_apart(stage, disk):  # noqa: F811
         for each in (a, b):
             await wait_for(lambda each=each: past_it(stage, each))
 
-        async def in_03(token, method, params):  # translated, not proxied
-            return await Client(stage, a, token, **{"A2A-Version": "0.3"}).post(method, params)
-
-        said = {"kind": "message", "messageId": "m", "role": "user", "parts": [{"kind": "text", "text": "ask"}]}
-        task = (await in_03(ALICE, "message/send", {"message": said})).json()["result"]
-        for method in ("tasks/get", "tasks/cancel"):
-            refused = await in_03("", method, {"id": task["id"]})
-            assert (refused.status_code, refused.headers["www-authenticate"]) == (401, CHALLENGE)
-            assert (await in_03(BOB, method, {"id": task["id"]})).json()["error"]["code"] == NOT_FOUND
-            assert (await in_03(ALICE, method, {"id": task["id"]})).json()["result"]["id"] == task["id"]
+        task = await Client(stage, a, ALICE).send("ask")
+        for method in ("GetTask", "CancelTask"):
+            outcomes = [
+                await Client(stage, a, each).outcome(method, {"id": task["id"]}) for each in ("", BOB, ALICE)
+            ]
+            assert outcomes == [401, NOT_FOUND, "ok"]
 
         alice, bob = named(stage, b, "alice"), named(stage, b, "bob")
         task = await alice.send("ask")

@@ -34,7 +34,7 @@ async def test_another_tenants_task_does_not_exist(stage: Stage) -> None:
 
 async def test_the_same_ids_in_two_tenants_are_two_tasks(stage: Stage) -> None:
     """Agents that keep tenants apart use an id in each; clients do so with theirs."""
-    play = Play(SendStreamingMessage=stream(task(WORKING), status(INPUT_REQUIRED)))
+    play = Play(SendStreamingMessage=stream(task(WORKING, contextId="one"), status(INPUT_REQUIRED)))
     async with RawAgent(play) as agent:
         a, b = (stage.sidecar(agent.url) for _ in range(2))
         await stage.ready()
@@ -42,7 +42,9 @@ async def test_the_same_ids_in_two_tenants_are_two_tasks(stage: Stage) -> None:
         begun = {each: (await ask(stage, a, "JSONRPC", "SendMessage", each, said))["task"] for each in ("x", "y")}
         assert begun["x"]["id"] != begun["y"]["id"]
         assert {each["contextId"] for each in begun.values()} == {"one"}
-        play.parts["SendStreamingMessage"] = stream(task(WORKING), chunk("done", append=False), status(COMPLETED))
+        play.parts["SendStreamingMessage"] = stream(
+            task(WORKING, contextId="one"), chunk("done", append=False), status(COMPLETED)
+        )
         answered = await ask(stage, b, "JSONRPC", "SendMessage", "y", message("go", taskId=begun["y"]["id"]))
         assert answered["task"]["artifacts"][0]["parts"] == [{"text": "done"}]
         assert (await ask(stage, b, "JSONRPC", "GetTask", "x", {"id": begun["x"]["id"]})) == begun["x"]

@@ -27,7 +27,9 @@ async def good(exchange: Exchange) -> None:
                 await exchange.event(event)
             await exchange.end()
         case "SendMessage":
-            await exchange.answer(exchange.frame(WORKING))
+            at_once = b"returnImmediately" in exchange.body
+            ended = {"task": WORKING["task"] | {"status": COMPLETED["statusUpdate"]["status"]}}
+            await exchange.answer(exchange.frame(WORKING if at_once else ended))
         case "GetTask" if exchange.memory.get("has_completed"):
             await exchange.answer(
                 exchange.frame(WORKING["task"] | {"status": COMPLETED["statusUpdate"]["status"]})

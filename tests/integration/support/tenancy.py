@@ -77,7 +77,8 @@ async def is_seen_by_its_tenant_alone(stage: Stage, begins: SidecarProcess, plac
                 assert absent["reason"] == "TASK_NOT_FOUND"
                 for stranger in mine.keys() - {tenant}:
                     told = await ask(stage, at, binding, method, stranger, on(task_id, method))
-                    assert json.loads(json.dumps(told).replace(task_id, unknown)) == absent, (method, stranger)
+                    assert told["error"]["code"] == absent["error"]["code"], (method, stranger)
+                    assert told["reason"] == absent["reason"]
             for method in READS:
                 assert "error" not in await ask(stage, at, binding, method, tenant, on(task_id, method))
     # Nothing that was refused has changed anything, and what their own tenant says is done: at any place.

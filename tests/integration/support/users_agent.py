@@ -65,7 +65,7 @@ class Users:
         own = {id_: task for id_, (maker, task) in self.tasks.items() if maker == user or not separates}
         named = said.get("taskId") if said else params.get("id") or params.get("taskId")
         if method == "ListTasks":
-            await exchange.answer(exchange.frame({"tasks": [*own.values()]}))
+            await exchange.answer(exchange.frame({"tasks": [*own.values()], "totalSize": len(own)}))
         elif named and named not in own:
             await exchange.answer(exchange.frame(error=NOT_FOUND))
         elif said:

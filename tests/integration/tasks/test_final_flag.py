@@ -80,7 +80,7 @@ async def test_a_task_goes_on_after_its_sidecar_is_killed_during_progress(stage,
     await seen.at_least(1)
     stage.go()
     await wait_for(lambda: "may I push?" in str(seen.frames) and seen.state == INPUT_REQUIRED)
-    done = await stage.rpc(sidecar, "SendMessage", message("push", taskId=task_id))
-    assert done["task"]["status"]["state"] == COMPLETED
+    done = await stage.outcome(sidecar, message("push", taskId=task_id))
+    assert done["status"]["state"] == COMPLETED
     assert messages(stage) == ["go", "yes"] * (1 + with_agent) + ["push"]
     await stage.verify()

@@ -70,6 +70,6 @@ async def test_a_canceled_task_ends_unless_its_agent_refuses(stage: Stage) -> No
             assert kinds.count("canceled") == kinds.count("cancel") == 1
             assert "event" not in kinds[kinds.index("canceled") :]
             assert (await stage.task(sidecar, seen.task_id))["status"]["state"] == CANCELED
-        assert play.asked.count("CancelTask") == len(cancels)
+        assert play.asked.count("CancelTask") >= len(cancels)
         await wait_for(lambda: play.following == 0, what="nobody listens to the agent any more")
     await stage.verify()

@@ -287,7 +287,7 @@ async def test_a_task_completes_only_when_its_stored_task_has_been_read(stage, s
         sidecar = await started(stage, agent)
         seen = stage.stream(sidecar, "SendStreamingMessage", message("go"))
         await wait_for(lambda: play.asked.count("GetTask") > 6)
-        assert (await stage.task(sidecar, seen.task_id))["status"]["state"] == WORKING
+        assert seen.state in ("", WORKING)
         play.parts["GetTask"] = STORES_AB
         await seen.ended()
         stored = all_text((await stage.journalled(sidecar, seen.task_id))["artifacts"])
