@@ -167,7 +167,7 @@ class TurnStream:
         if read_task and not isinstance(relay.outcome, on.Misdirected):
             # Parsing the stored Task takes three copies of the output, so ours is loaded only afterwards.
             stored = await self._stored_task(last)
-            if isinstance(stored, on.ResultUnread) and self._is_first_response and stored.error in _SPENT:
+            if isinstance(stored, on.ResultUnread) and self._has_spent_credentials(stored):
                 stored = None  # the client has the result that it would have had without a sidecar
             if isinstance(stored, on.ResultUnread):
                 await self._name_task(last)
@@ -183,6 +183,12 @@ class TurnStream:
     def _is_first_response(self) -> bool:
         """Whether it is the response to a client's own request, in the task's first run."""
         return self._tap is not None and self._tap.tries == 1 and self._journal.handoff.attempts == 1
+
+    def _has_spent_credentials(self, unread: on.ResultUnread) -> bool:
+        """Returns whether the agent has answered a message, and refuses a read with the same credentials."""
+        if self._is_first_response:
+            return unread.error in _SPENT
+        return unread.error is on.ReadError.REFUSED and unread.has_result and not self.subscribed
 
     def _release(self, *, ends_turn: bool = False) -> None:
         """Lets the client have the frames whose events have been written."""

@@ -121,6 +121,7 @@ async def test_a_repeated_first_message_is_not_a_second_one(stage):
         return 'front_requests_total{method="SendMessage"} 3' in page
 
     await wait_for(has_three)
+    await client.get(task)
     stage.go()
     results = await asyncio.gather(*calls)
     assert [each.get("status", {}).get("state") for each in results] == ["completed"] * 3, results

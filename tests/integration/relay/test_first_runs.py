@@ -142,7 +142,8 @@ async def test_a_proof_that_is_good_once_reaches_the_agent_only_with_its_request
         assert last_of(await call(stage, sidecar, method, message("yes", taskId=task), prove)) == (task, COMPLETED)
         assert last_of(await call(stage, sidecar, method, message("more", contextId="c"), prove))[1] == COMPLETED
         assert (await call(stage, sidecar, "GetTask", {"id": task}, prove)).json()["result"] == shop.tasks[task]
-        assert [request.rpc["method"] for request in shop.requests] == [*[method] * 3, "GetTask"]
+        proven = [request for request in shop.requests if {"x-payment", "authorization"} & request.headers.keys()]
+        assert [request.rpc["method"] for request in proven] == [*[method] * 3, "GetTask"]
     await stage.verify()
 
 

@@ -72,7 +72,7 @@ async def test_every_operation_works_through_a_gateway(stage: Stage, binding: st
     finally:
         await client.close()
     whole_task = await stage.task(gateway, asked.task_id)
-    assert whole_task == await stage.task(a, asked.task_id)
+    assert whole_task == await stage.journalled(a, asked.task_id)
     for method, task_id, code in (
         ("GetTask", "nobody's", -32001), ("CancelTask", asked.task_id, -32002),
         ("SubscribeToTask", asked.task_id, -32004),
