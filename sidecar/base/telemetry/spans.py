@@ -18,7 +18,7 @@ from weakref import WeakValueDictionary
 from opentelemetry.trace import INVALID_SPAN, Span, SpanContext, StatusCode, get_current_span
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from bridge.a2a.protocol.dialect import context_id_of, message_of, state_of
+from bridge.a2a.protocol.dialect import context_id_of, message_of, state_of, task_id_of
 from bridge.a2a.protocol.faults import ERRORS, A2AFault, name_of
 from bridge.entries import parse_entry
 from bridge.journal import TERMINAL, Entry, Kind
@@ -161,7 +161,8 @@ class RequestSpan(RequestNotes):
         if self._last_status:
             event = parse_stored(self._last_status)
             attributes |= {"a2a.task.state": state_of(event), "gen_ai.conversation.id": context_id_of(event)}
-        if isinstance(task := attributes.get("a2a.task.id"), str):
+            attributes["a2a.task.id"] = task_id_of(event)  # a gateway learns the public id only from an event
+        elif isinstance(task := attributes.get("a2a.task.id"), str):
             attributes["a2a.task.id"] = shown_id(task)
         parent = self._client or (self._new_task if attributes.get("a2a.task.id") else None)
         span = self._tracing.tracer.start(self._method, self._ids, parent, self._began_ns, server=True)
