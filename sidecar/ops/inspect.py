@@ -460,6 +460,7 @@ def show(
                 **({"parent": parent} if parent else {}),
                 **({"children": children} if children else {}),
                 **({"fork_of": original} if original else {}),
+                **({"follows": follows} if (follows := handoff.dispatched.get("follows")) else {}),
                 **({"forks": forks} if forks else {}),
                 **({"files": files} if files else {}),
                 **({"commands": commands} if commands else {}),
@@ -518,6 +519,8 @@ def relatives(reader: JournalReader, handoff: Handoff) -> Iterator[str]:
         start = f", from its {visible(handoff.fork['step'])}" if "step" in handoff.fork else ""
         original = _id(reader.public_of(handoff.fork["task"]))
         yield f"{RETRY if RETRY in handoff.fork else 'fork'} of: {original}{start}"
+    if earlier := handoff.dispatched.get("follows"):
+        yield f"its messages before this one: dhp-sidecar show {_id(earlier)}"
     for fork in _forks(reader, handoff):
         yield f"forked as: {fork}"
     for child in handoff.calls.child_tasks() if handoff.calls else ():

@@ -72,6 +72,7 @@ def run_task_command(screen: CommandOutput, config: Config, args: argparse.Names
             return _print_list(screen, found, "no unresolved dead letters", options)
         journal = inspect.resolve(reader, args.task)
         task = reader.public_of(journal)
+        target = task if reader.journal_of(task) == journal else journal
         try:
             entries = reader.entries(journal)
             workers, review = is_worker_journal(entries), open_review(entries) or {}
@@ -97,7 +98,7 @@ def run_task_command(screen: CommandOutput, config: Config, args: argparse.Names
             "--deadline applies only to workers' handoffs, not to a client's task", "remove --deadline"
         )
     else:
-        order = {"action": action, "task": journal, **details}
+        order = {"action": action, "task": target, **details}
         status = _answer(screen, task, *send_order(config, TASKS, order), action, journal)
     if action == "resolve" and status == OK and not screen.json:
         _print_consequences(screen, review, details.get("done", {}) | details.get("responses", {}))
