@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from sidecar.base.errors import PeerUnavailable, StoreError
+from sidecar.base.records import KeyRow
 from sidecar.base.util.background import wait_for_event
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.cluster.store import ClusterStore
@@ -40,6 +41,11 @@ class InboxForwarder:
     def taken_in(self, ids: Sequence[int]) -> None:
         """Deletes inbox rows that are now committed in a journal of which this host is not a voter."""
         self._store.local.inbox_delete(ids).add_done_callback(self._on_deleted)
+
+    def keep_keys(self, keys: Sequence[KeyRow]) -> None:
+        """Stores key rows of such a journal. Its voters have them too, so a failure matters little."""
+        written = self._store.local.writer.submit(lambda rows: rows.key(keys))
+        written.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     def _on_deleted(self, deletion: asyncio.Future[None]) -> None:
         if not deletion.cancelled() and (error := deletion.exception()) is not None:

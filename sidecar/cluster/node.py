@@ -156,7 +156,7 @@ class Cluster:
         replication = ReplicationContext(
             session.session, self.peers.voter, self._voters, self._sessions, self._now_ms,
             taken_in=self._forwarding.taken_in, lost_voters=self.members.lost_voters,
-            connected_voters=self.peers.connected_voters,
+            connected_voters=self.peers.connected_voters, keep_keys=self._forwarding.keep_keys,
         )  # fmt: skip
         self._lost_guard = LostVoterGuard(self.peers.voter, lambda: self.members.list.lost)
         self._quorum = QuorumVoter(replication, self.members, self._read)

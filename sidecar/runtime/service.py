@@ -116,7 +116,8 @@ class RuntimeTaskService:
     async def forward_cancel(
         self, task_id: str, params: Json, caller: Caller, headers: Mapping[str, str], own: Relayed
     ) -> bool:
-        """See ``Forwarder.cancel``."""
+        """See ``Forwarder.cancel``. The agent is not asked if the journal could not record its answer."""
+        await self._in_reach(task_id)
         body = self._cancel_body(caller, params, headers)
         return await self._forwarder.cancel(task_id, params["id"], caller, headers, own, body)
 

@@ -13,6 +13,7 @@ from bridge.consensus.voterset import Voters
 from bridge.journal import Entry, Fence
 from sidecar.base.errors import PeerUnavailable
 from sidecar.base.ports import RemoteVoter
+from sidecar.base.records import KeyRow
 
 CANDIDACY_S = 1.5
 """Shorter than ``front.keep_alive_s``, so that a failure reaches the client while an HTTP status can be set."""
@@ -59,6 +60,7 @@ class ReplicationContext:
         linger_s: how long an ended handoff is kept for entries that may follow its end.
         taken_in: called with the ids of local inbox rows that are committed in a journal of which this host is not
             a voter.
+        keep_keys: called with the named row of such a journal. So a pair knows of a task whose voter is lost.
         committed: called with task, fence, journal and position when an owned journal's commit position advances.
         lost_voters: returns the voters that an operator has declared lost
             (``bridge.consensus.forced_reconfiguration``), for a given task.
@@ -73,6 +75,7 @@ class ReplicationContext:
     answer_s: float = 2.0
     linger_s: float = 120.0
     taken_in: Callable[[Sequence[int]], None] = _no_op
+    keep_keys: Callable[[Sequence[KeyRow]], None] = _no_op
     committed: Callable[[str, Fence, Sequence[Entry], int], None] = _no_op
     lost_voters: Callable[[str], Voters] = lambda _task: ()
     connected_voters: Callable[[], Collection[str]] = tuple

@@ -51,6 +51,7 @@ from sidecar.base.util.background import spawn
 from sidecar.cluster.replication.context import ReplicationContext
 from sidecar.cluster.replication.pending import Answer, PendingAppends, commit_reply, missing_entries
 from sidecar.cluster.replication.progress import InflightWindow, PendingMetadata, VoterProgress, size_of
+from sidecar.runtime.agent_state.task_ids import rows_of_entries
 
 log = logging.getLogger(__name__)
 
@@ -640,6 +641,10 @@ class Replicator:
         self.eviction.is_idle = False
         if ready:
             self._write(ready, answer, view, keys, inbox)
+            if self._replication.own_voter not in self.proposer.voters and (
+                named := rows_of_entries(self.task, ready)
+            ):
+                self._replication.keep_keys(named)
         elif self.committed < len(self.log):
             self._sending.retry(reset_backoff=True)  # the caller is retrying, so skip the backoff
         self._pending_appends.acknowledge_through(self.committed)

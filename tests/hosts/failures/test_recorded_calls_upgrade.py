@@ -121,5 +121,6 @@ async def test_release_0_6_leaves_a_task_that_has_a_workspace(
             return "completed" in await stage.kinds(seen.task_id)
 
         await wait_for(has_completed)
-        assert (await stage.task(old, seen.task_id))["status"]["state"] == COMPLETED
+        journal = (await stage.handoff(seen.task_id)).task_id  # that release knows no other id
+        assert (await stage.task(old, journal))["status"]["state"] == COMPLETED
         await stage.verify()

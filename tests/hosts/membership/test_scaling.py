@@ -133,8 +133,9 @@ async def test_retention_keeps_a_conversation_whose_open_task_is_on_other_hosts(
         return task
 
     def copies(task: str) -> int:
-        stored = "SELECT task FROM handoffs WHERE terminal_seq > 0 AND NOT purged"
-        return sum(task in _query(stage, each, stored) for each in hosts)
+        named = f"SELECT task FROM keys WHERE intent LIKE 'named % {task}'"
+        stored = f"SELECT task FROM handoffs WHERE terminal_seq > 0 AND NOT purged AND task IN ({named})"
+        return sum(len(_query(stage, each, stored)) for each in hosts)
 
     hosts = cluster(stage, [stage.agent("input")] * 4, **EXPIRING)
     await stage.ready()
@@ -149,7 +150,8 @@ async def test_retention_deletes_the_dispatch_at_a_host_that_is_no_voter(stage: 
     a, b = pair(stage, [stage.agent("long"), stage.agent("long")], **EXPIRING)
     await stage.ready()
     await (seen := stage.send(a, HELD)).at_least(1)
-    assert _only_dispatched(stage, a) == {seen.task_id}
+    stage.store = stage.directory / "b.db"
+    assert _only_dispatched(stage, a) == {(await stage.handoff(seen.task_id)).task_id}
     stage.go()
     await seen.ended()
     stored = "SELECT task FROM handoffs WHERE id IN (SELECT position >> 32 FROM entries)"

@@ -11,6 +11,7 @@ from tests.integration.security.test_scoping import BY_HEADER, named
 from tests.integration.support.agents import free_port
 from tests.integration.support.auth_modes import MODES
 from tests.integration.support.raw_agent import RawAgent
+from tests.integration.support.scripted import WORKING
 from tests.integration.support.stage import V1, message
 from tests.integration.support.users_agent import Users
 
@@ -35,13 +36,14 @@ async def test_a_gateway_names_its_caller_and_counts_its_tasks(stage):
 
         assert (await stage.web.get(f"{gateway.url}/whoami", headers=alice)).text == "token:alice"
         start = {"configuration": {"returnImmediately": True}}
-        task = (await call(gateway, alice, "SendMessage", message("go") | start)).json()["result"]["task"]
+        gateway.rpc_path = "/rpc"
+        await (seen := stage.stream(gateway, "SendStreamingMessage", message("go"), **alice)).reaches(WORKING)
         assert (await call(gateway, alice, "SendMessage", message("go") | start)).status_code == 429
         for at in (*hosts, gateway):
             own, other, refused = [
-                await call(at, each, "GetTask", {"id": task["id"]}) for each in (alice, bob, nobody)
+                await call(at, each, "GetTask", {"id": seen.task_id}) for each in (alice, bob, nobody)
             ]
-            assert own.json()["result"]["id"] == task["id"]
+            assert own.json()["result"]["id"] == seen.task_id
             assert (other.json()["error"]["code"], refused.status_code) == (-32001, 401)
 
 

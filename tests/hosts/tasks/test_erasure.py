@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 import pytest
 
+from sidecar.testing.processes import AgentProcess
 from tests.contract.support.readers import open_reader
 from tests.hosts.support.cluster import cluster, completed, pair, verify
 from tests.integration.ops.test_admin_commands import order
@@ -29,6 +30,12 @@ async def erase(stage: Stage, host: SidecarProcess, task: str) -> list[str]:
     said = json.loads(out)
     assert said["state"] == "erased"
     return list(said["away"])
+
+
+async def restart_agents(stage: Stage) -> None:
+    """An erasure does not reach an agent, which answers for the tasks that it has."""
+    for agent in (each for each in stage.processes if isinstance(each, AgentProcess)):
+        await stage.restart(agent)
 
 
 async def forgotten(stage: Stage, hosts: Sequence[SidecarProcess], task: str) -> bool:
@@ -54,6 +61,7 @@ async def test_a_host_that_was_away_erases_its_copy_when_it_is_back(stage: Stage
     c.start()
     await stage.ready(c)
     await wait_for(lambda: copies(stage, c) == [], 30, "the host that was away has erased it")
+    await restart_agents(stage)
     await wait_for(lambda: forgotten(stage, (a, b, c), seen.task_id), 30, "nobody answers from memory any more")
     await verify(stage, [a, b, c])
 
@@ -70,5 +78,6 @@ async def test_a_pair_erases_both_copies(stage: Stage) -> None:
         assert (status, "NOT FINISHED  erasure_pending" in out, copies(stage, a, b)) == (1, True, ["a"])
     assert await erase(stage, b, seen.task_id) == []
     assert copies(stage, a, b) == []
+    await restart_agents(stage)
     await wait_for(lambda: forgotten(stage, (a, b), seen.task_id), 30, "nobody answers from memory any more")
     await verify(stage, [a, b])

@@ -35,7 +35,7 @@ async def test_the_view_of_a_task_of_any_size_reaches_its_voters() -> None:
 async def test_a_journal_over_the_limit_ends_its_task_and_is_reported(stage: Stage) -> None:
     hosts = owner, gateway, _ = cluster(stage, [stage.agent("long"), None, None], journal__task_bytes_max=20_000)
     await stage.ready()
-    status = (await stage.rpc(gateway, "SendMessage", message("steps=10000 pace=0.01")))["task"]["status"]
+    status = (await stage.outcome(gateway, message("steps=10000 pace=0.01")))["status"]
     assert status["state"] == FAILED
     assert "journal.task_bytes_max" in status["message"]["parts"][0]["text"]
     assert await stage.metric(owner, "oversized") >= 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import sqlite3
 from contextlib import closing
 
@@ -73,12 +74,11 @@ async def test_a_voters_promise_to_a_rival_costs_no_open_call(stage: Stage, path
         seen = stage.send(owner, "pay")
         run = await puppet.next_run()
         await seen.reaches(WORKING)
-        await wait_for(lambda: journal(stage, voter, seen.task_id))
+        first_entry, *_ = await wait_for(lambda: journal(stage, voter, seen.task_id))
+        task = json.loads(first_entry.body)["task"]
         voter.kill()
         with closing(sqlite3.connect(stage.directory / "c.db")) as store, store:
-            store.execute(
-                "UPDATE handoffs SET promised_n = 1, promised_session = 'ff' WHERE task = ?", [seen.task_id]
-            )
+            store.execute("UPDATE handoffs SET promised_n = 1, promised_session = 'ff' WHERE task = ?", [task])
         first = asyncio.create_task(calls(run))
         await wait_for(lambda: upstream.calls)
         await stage.restart(voter)
