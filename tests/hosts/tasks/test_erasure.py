@@ -35,6 +35,7 @@ async def erase(stage: Stage, host: SidecarProcess, task: str) -> list[str]:
 async def restart_agents(stage: Stage) -> None:
     """An erasure does not reach an agent, which answers for the tasks that it has."""
     for agent in (each for each in stage.processes if isinstance(each, AgentProcess)):
+        agent.kill()
         await stage.restart(agent)
 
 
