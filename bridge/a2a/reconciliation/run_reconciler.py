@@ -41,7 +41,6 @@ from bridge.a2a.reconciliation.outcomes import (
     Show,
     Step,
     Suspend,
-    drafts,
 )
 from bridge.a2a.reconciliation.shown import ShownOutput, history_contains
 from bridge.a2a.reconciliation.status_reconciler import StatusReconciler
@@ -56,7 +55,6 @@ from bridge.jsontext import Json
 
 __all__ = [
     "Finish", "Outcome", "Receipts", "Replay", "Reply", "Rewind", "RunReconciler", "Show", "Step", "Suspend",
-    "drafts",
 ]  # fmt: skip
 
 

@@ -230,7 +230,7 @@ class FrontOptions:
     """Options for the client-facing A2A server."""
 
     keep_alive_s: float = option(
-        2, "idle time on a stream before a keep-alive comment is sent; stock clients time out after 5 s", unit="s",
+        2, "idle time in a stream or a recovery before a keep-alive; stock clients time out after 5 s", unit="s",
         at_least=0.05, less="more bytes on idle streams", more="clients give up during a takeover"
     )
     idle_limit_s: float = option(

@@ -36,6 +36,7 @@ from bridge.a2a.reconciliation.notices import (
     describe_restored,
     review_notice,
 )
+from bridge.a2a.reconciliation.outcomes import drafts
 from bridge.a2a.reconciliation.run_reconciler import (
     Finish,
     Outcome,
@@ -44,7 +45,6 @@ from bridge.a2a.reconciliation.run_reconciler import (
     RunReconciler,
     Show,
     Suspend,
-    drafts,
 )
 from bridge.a2a.reconciliation.stored_task import patch_for
 from bridge.a2a.task.ids import IdMap

@@ -17,6 +17,7 @@ from typing import Any
 
 from bridge.a2a.protocol.extension import NO_MARKS, Marks
 from bridge.a2a.reconciliation.artifact_reconciler import RerunArtifact
+from bridge.a2a.reconciliation.outcomes import drafts
 from bridge.a2a.reconciliation.run_reconciler import (
     Finish,
     Outcome,
@@ -25,7 +26,6 @@ from bridge.a2a.reconciliation.run_reconciler import (
     RunReconciler,
     Show,
     Suspend,
-    drafts,
 )
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.a2a.task.fold import TaskFold
