@@ -91,7 +91,7 @@ async def run_samples(stage: Stage, sidecar, puppet) -> list[str]:
         if ending != "dead letter":
             await run.finish(*([INPUT_REQUIRED] if ending == "waiting" else []))
         await seen.ended()
-        found.append(seen.task_id)
+        found.append((await stage.handoff(seen.task_id)).task_id)
     return found
 
 

@@ -61,7 +61,7 @@ class AgentRig(Rig):
 
     def journal_bytes(self, task_id: str) -> int:
         with open_journals(self._store) as reader:
-            return sum(len(each.body or b"") for each in reader.entries(task_id))
+            return sum(len(each.body or b"") for each in reader.entries(reader.journal_of(task_id)))
 
     async def _create(self, env: dict[str, str], options: Sequence[str]) -> None:
         if self.checkout:
