@@ -33,6 +33,7 @@ from bridge.lifecycle.answered import ForwardStage
 from bridge.lifecycle.attempts import OPERATOR, AttemptPhase, ExemptRuns, Headway
 from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.coverage import Coverage
+from bridge.lifecycle.envelope import is_random_uuid
 from bridge.lifecycle.push import PUSHES, Outbox
 from bridge.lifecycle.queue import Place
 from bridge.lifecycle.sender import Sender
@@ -148,6 +149,12 @@ class Handoff:
         if handoff.cut and handoff.step is None:
             raise BrokenChain(handoff.cut, "the newest checkpoint has no body")
         return handoff
+
+    @property
+    def can_be_listed(self) -> bool:
+        """Whether its message identifies the run of a blocking call, which has no id until it ends."""
+        first = self.dispatched
+        return self.attempts == 1 and "unary" in first and is_random_uuid(first["key"]["messageId"])
 
     @property
     def public(self) -> str:

@@ -33,7 +33,7 @@ CALLS = 20
 FAULTS_MAX = 100
 TASKS_KNOWN = 40
 SHOWN = 700
-_TASK = re.compile(rb'"task":\{"id":"([0-9a-f-]{36})"')
+_TASK = re.compile(rb'"task": ?\{"id": ?"([\w-]+)"')
 STILL_S = 3.0
 """If the machine stalls this long, every request in flight times out at once."""
 

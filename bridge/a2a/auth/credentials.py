@@ -31,6 +31,7 @@ _HARMLESS = re.compile(
     r"|^(prefer|origin|referer|via|pragma|priority|dnt|newrelic|x-real-ip|x-requested-with|cf-ray|cdn-loop)$"
     r"|^dhp-(parent|run|rerun|fresh|endpoint)$"  # they differ between the requests of one caller
 )
+_PROOF = re.compile(r"payment|proof|signature|hmac|digest|^dpop$")
 _JWT = re.compile(r"(eyJ[\w-]+\.)([\w-]+)\.([\w-]+)", re.ASCII)
 
 
@@ -89,16 +90,12 @@ def find(headers: Mapping[str, str], declared: Collection[str] = ()) -> Pairs:
     return sorted(found)
 
 
-def differ_only_in_proofs(first: Pairs, later: Pairs, declared: Collection[str]) -> bool:
+def differ_only_in_proofs(first: Pairs, later: Pairs) -> bool:
     """Returns whether two requests may be one caller's, who signs or pays for each of them anew."""
-
-    def names_caller(name: str, value: str) -> bool:
-        if name == "authorization":
-            return " " not in value or value.startswith(("bearer ", "basic ", "dpop "))
-        return name in declared or name.startswith("cookie") or CALLER_CREDENTIAL.search(name) is not None
-
     has_same_names = [name for name, _ in first] == [name for name, _ in later]
-    return has_same_names and not any(names_caller(*pair) for pair in {*first} ^ {*later})
+    changed = {*first} ^ {*later}
+    kinds = (f"{value.partition(' ')[0]} scheme" if name == "authorization" else name for name, value in changed)
+    return has_same_names and all(map(_PROOF.search, kinds))
 
 
 def digest(value: object) -> str:

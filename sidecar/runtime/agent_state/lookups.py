@@ -143,7 +143,7 @@ class ContextLookup:
 
     async def own_view(self, task: str, handoff: Handoff, caller: Caller) -> TaskView | None:
         """Returns a task's row if the task is the caller's own. Raises the store's errors."""
-        view = await self._store.view(task)
+        view = await self._store.view(await journal_of(self._store, task))
         return view if view is not None and await self._is_callers(view, handoff, caller) else None
 
     async def stable_context(self, handoff: Handoff, context: str, caller: Caller) -> str:

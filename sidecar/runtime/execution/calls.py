@@ -528,7 +528,9 @@ class TaskAgentClient(StoredHeaders):
         return False
 
     async def find_run(self) -> str:
-        """Returns the id of the one task that the agent lists with the first message, or ""."""
+        """Returns the id of the one task that the agent lists with a blocking call's message, or ""."""
+        if not self._handoff.can_be_listed:
+            return ""
         question = Question("ListTasks", in_tenant(self._tenant), self._task_headers(), PAGES_MAX)
         listed = (await query_local_agent(self._agent.link, question)).tasks
         message_id = self._handoff.dispatched["key"]["messageId"]

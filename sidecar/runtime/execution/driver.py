@@ -25,6 +25,7 @@ from sidecar.base.ports import EntryReader
 from sidecar.base.resources import memory
 from sidecar.base.resources.pacing import take_turn
 from sidecar.base.util.background import fair_timeout, spawn
+from sidecar.runtime.agent_state.task_ids import journal_of
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.endings import RunFinisher
@@ -338,7 +339,7 @@ class RunDriver:
             await asyncio.sleep(CHILD_POLL_S)
             with suppress(StoreError):
                 for child in sorted(self._slot.children_at_work):
-                    row = await self._store.handoff_row(child) if child else None
+                    row = await self._store.handoff_row(await journal_of(self._store, child)) if child else None
                     if row is None or not row.terminal:
                         break
                     self._slot.note_child_ended(child)

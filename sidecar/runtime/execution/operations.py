@@ -681,9 +681,8 @@ class AgentOperations:
         if not await self._journal.written():
             return None
         followed, self.cancel_is_unanswered = relay.ids.agent_task, self._stream is not None
-        for agent_task in (
-            [] if relay.is_terminal else reversed(relay.active_agent_tasks)
-        ):  # the followed task comes last
+        agent_tasks = [] if relay.is_terminal else relay.active_agent_tasks or await self._unnamed_run()
+        for agent_task in reversed(agent_tasks):  # the followed task comes last
             with suppress(AgentError, TimeoutError, OutputUnavailable):  # the agent is hung or gone
                 async with fair_timeout(CANCEL_GRACE_S):
                     answer = await self.client.cancel(agent_task)
@@ -703,9 +702,13 @@ class AgentOperations:
         if self._cancelling is not None:
             await asyncio.wait([self._cancelling], timeout=limit_s)
 
+    async def _unnamed_run(self) -> list[str]:
+        found = await self.client.find_run()
+        return [found] if found else []
+
     async def _cancel(self, agent_tasks: Sequence[str]) -> None:
         try:
-            for agent_task in agent_tasks:
+            for agent_task in agent_tasks or await self._unnamed_run():
                 await self.client.cancel(agent_task)
         except AgentError as error:
             template = "task %s: could not cancel its run at the agent: %s"

@@ -48,6 +48,7 @@ from sidecar.runtime.agent_state.lookups import (
 from sidecar.runtime.agent_state.mcp_sessions import Conversation
 from sidecar.runtime.agent_state.runs import Run, Runs, conversation_of
 from sidecar.runtime.agent_state.shared_history import find
+from sidecar.runtime.agent_state.task_ids import journal_of
 from sidecar.runtime.agent_state.workers import SEVERAL_WORKERS
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.leftovers import Leftovers
@@ -413,9 +414,10 @@ class ConversationRestorer:
             view = await self._lookup.own_view(task, handoff, self._caller)
             if view is None or view.context_id in ("", ids.public_context) or task in process.rehearsed:
                 continue
-            bound = await self._lookup.bindings.of(task, ended=has_ended(view))
-            began_ms = await self._lookup.accepted_at(task)
-            if bound.process == process.id or began_ms > await self._lookup.accepted_at(ids.public_task):
+            bound = await self._lookup.bindings.of(view.task_id, ended=has_ended(view))
+            began_ms = await self._lookup.accepted_at(view.task_id)
+            referring = await journal_of(self._store, ids.public_task)
+            if bound.process == process.id or began_ms > await self._lookup.accepted_at(referring):
                 continue
             conversation = await self._conversation(view.context_id, began_ms + 1)
             if not conversation.lasts:

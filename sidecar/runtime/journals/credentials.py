@@ -94,7 +94,7 @@ class ClientCredentials:
     def may_be_same_caller(self, body: Mapping[str, Any], headers: Mapping[str, str]) -> bool:
         """Returns whether a request has credentials, and differs from an entry's only in its proofs."""
         first, later = self.secrets_of(self.stored_headers(body) or {}), self.secrets_of(headers)
-        return bool(later) and differ_only_in_proofs(first, later, declared_names(self._link.card))
+        return bool(later) and differ_only_in_proofs(first, later)
 
     def credentials_of(self, headers: Mapping[str, str]) -> Credentials:
         """Returns the digests of a request's credentials."""

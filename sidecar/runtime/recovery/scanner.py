@@ -24,7 +24,6 @@ from bridge.journal import Entry, Kind, Tip
 from bridge.jsontext import parse_stored
 from bridge.lifecycle import answered
 from bridge.lifecycle.coverage import UNRECORDED
-from bridge.lifecycle.envelope import is_random_uuid
 from bridge.lifecycle.groups import agent_name
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import DEQUEUED, lane_of
@@ -272,7 +271,7 @@ class SituationBuilder:
         # outlived its sidecar.
         bound = handoff.bound
         is_local = bound is not None and bound["endpoint"] == self._agent.endpoint
-        reachable = is_local and (handoff.binding.task or _can_be_listed(handoff))
+        reachable = is_local and (handoff.binding.task or handoff.can_be_listed)
         if _needs_new_run(entries) or not reachable or not self._agent.link.ready:
             return BoundRun.GONE
         if token_of_run(handoff.task_id, handoff.attempts) in self._agent.refused_runs:
@@ -295,12 +294,6 @@ class SituationBuilder:
             # The host has rebooted since, so the client saw its connection break long ago.
             return self._limits.dispatch_max_ms + 1
         return max(0, int(self._env.clock.monotonic() * 1000) - int(accepted["ms"]))
-
-
-def _can_be_listed(handoff: Handoff) -> bool:
-    """Returns whether its message identifies the run of a blocking call, which has no id until it ends."""
-    first = handoff.dispatched
-    return handoff.attempts == 1 and "unary" in first and is_random_uuid(first["key"]["messageId"])
 
 
 def _intended_owner(entries: Sequence[Entry]) -> str:

@@ -47,7 +47,7 @@ async def test_direct_and_proxied_answers_agree(stage, version, seeds):
             direct, proxied = [
                 await call(stage.web, url, version, "stream", request(version, str(seed))) for url in urls
             ]
-            assert carried(proxied) == carried(direct), behaviour
+            assert [word for word in carried(proxied) if word != "only stored"] == carried(direct), behaviour
             assert all_text(find(proxied, "artifact")).count(behaviour.words[0]) <= 1, behaviour
             if behaviour.order not in ("messages only", "no terminal status"):
                 assert "completed" in find(proxied, "state")[-1].lower(), behaviour

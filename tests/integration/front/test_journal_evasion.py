@@ -8,8 +8,10 @@ from typing import Any
 import httpx
 import pytest
 
+from sidecar.base.config.callers import AuthOptions
 from sidecar.relay.front import card as front_card
 from sidecar.relay.front.asgi import Receive, Scope, Send
+from sidecar.relay.front.auth import authenticator_of
 from tests.unit.front.serving import SEND, V1, FakeAgent, agent_card, post, rpc, serving, until
 
 
@@ -50,23 +52,19 @@ DISGUISED = [
 ]
 
 
-class Everybody:
-    problem, verified_header = None, b""
-
-    async def principal(self, scope: Scope) -> str:
-        return "token:ada"
-
-
 @pytest.mark.parametrize("path", DISGUISED)
 async def test_another_spelling_of_an_a2a_path_does_not_evade_the_checks_of_ownership(path: str) -> None:
     old = {"url": "http://agent/old/rpc", "protocolBinding": "JSONRPC", "protocolVersion": "0.3"}
     card = agent_card()
     agent = FakeAgent(card=card | {"supportedInterfaces": [*card["supportedInterfaces"], old]})
-    async with serving(agent=agent, authenticator=Everybody()) as served:
+    async with serving(
+        agent=agent, authenticator=authenticator_of(AuthOptions("header", trusted_proxies="127.0.0.1"))
+    ) as served:
         host, port = served.url.removeprefix("http://").split(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         writer.write(
-            f"POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 0\r\nconnection: close\r\n\r\n".encode()
+            f"POST {path} HTTP/1.1\r\nhost: localhost\r\nx-forwarded-user: ada\r\n".encode()
+            + b"content-length: 0\r\nconnection: close\r\n\r\n"
         )
         answer = await reader.read()
         writer.close()

@@ -156,7 +156,7 @@ async def test_a_caller_whom_the_agent_refuses_gets_no_place(one_slot):
     agent.tokens = {"Bearer good"}
     assert (await post(stage, sidecar, "stranger", "Bearer bad")).status_code == 401
     agent.tokens = set()
-    assert (await stage.rpc(sidecar, "ListTasks", {"status": SUBMITTED}))["totalSize"] == 0
+    assert (await stage.rpc(sidecar, "ListTasks", {"status": SUBMITTED}))["tasks"] == []
 
 
 @pytest.fixture(params=["sqlite", "postgres"])
@@ -214,12 +214,12 @@ async def test_sidecars_share_the_queue_of_a_gateway_and_of_a_dead_sidecar(on_st
 
 
 class Stubborn(BusyAgent):
-    """Refuses every cancel."""
+    """Answers every cancel, and goes on."""
 
     async def _answer(self, exchange):
         if exchange.rpc["method"] != "CancelTask":
             return await super()._answer(exchange)
-        return await exchange.answer(exchange.frame(error={"code": -32002, "message": "Task cannot be canceled"}))
+        return await exchange.answer(exchange.frame(self.turns[0].task))
 
 
 async def test_a_run_that_outlives_its_cancel_keeps_its_slot_across_a_restart(stage):

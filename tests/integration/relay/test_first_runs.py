@@ -8,8 +8,9 @@ from uuid import uuid4
 
 import pytest
 
+from tests.integration.ops.test_admin_commands import order
 from tests.integration.support.raw_agent import Exchange, RawAgent
-from tests.integration.support.scripted import COMPLETED, INPUT_REQUIRED, NOT_FOUND, WORKING, stream
+from tests.integration.support.scripted import CANCELED, COMPLETED, INPUT_REQUIRED, NOT_FOUND, WORKING, stream
 from tests.integration.support.stage import V1, Stage, message, wait_for
 
 SENDS = ["SendMessage", "SendStreamingMessage"]
@@ -49,9 +50,11 @@ class Shop(RawAgent):
             return await exchange.answer(exchange.frame({"tasks": [*self.tasks.values()]}))
         if (task := self.tasks.get(params.get("id") or params["taskId"])) is None:
             return await exchange.answer(exchange.frame(error=NOT_FOUND))
+        if method == "CancelTask":
+            task["status"] = {"state": CANCELED}
         if method == "SubscribeToTask":
             return await self._stream(exchange, task)
-        return await exchange.answer(exchange.frame(task if method == "GetTask" else {"of": task["id"]}))
+        return await exchange.answer(exchange.frame(task if method.endswith("Task") else {"of": task["id"]}))
 
     async def _send(self, exchange, said):
         id_ = said.get("taskId") or str(next(self.ids) if self.ids else uuid4())
@@ -193,8 +196,8 @@ async def test_a_task_whose_payment_is_spent_waits_for_its_client(stage: Stage, 
 
 async def test_a_header_of_a_late_response_reaches_the_client(stage: Stage):
     async with Shop() as shop:
-        sidecar = await started(stage, shop, front__keep_alive_s=0.1)
-        asyncio.get_running_loop().call_later(1, shop.go.set)
+        sidecar = await started(stage, shop, front__keep_alive_s=2)
+        asyncio.get_running_loop().call_later(5, shop.go.set)
         response = await call(stage, sidecar, "SendMessage", message("hold"))
         assert (response.headers["x-receipt"], response.text[0]) == (*shop.tasks, "{")
 
@@ -275,6 +278,16 @@ async def test_a_restarted_sidecar_finds_the_run_of_a_blocking_call(stage: Stage
         done = (await again)["task"]
         assert (done["id"], done["status"]["state"], len(shop.worked)) == (*shop.tasks, COMPLETED, 1)
     await stage.verify()
+
+
+async def test_an_operators_cancel_reaches_the_run_of_a_blocking_call(stage: Stage):
+    async with Shop() as shop:
+        sidecar = await started(stage, shop)
+        sent = asyncio.ensure_future(stage.rpc(sidecar, "SendMessage", message("hold")))
+        await wait_for(lambda: shop.worked)
+        assert (await order(stage, sidecar, "cancel", *await stage.task_ids()))[0] == 0
+        states = [task["status"]["state"] for task in ((await sent)["task"], *shop.tasks.values())]
+        assert states == [CANCELED] * 2
 
 
 async def test_an_authenticated_caller_reaches_no_other_callers_task_by_any_route(stage: Stage):

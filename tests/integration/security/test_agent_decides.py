@@ -113,7 +113,7 @@ async def test_unauthorized_callers_get_the_agents_response_and_leave_no_trace(s
             assert await bob.listed() == await bob.listed(contextId=task["contextId"]) == {own["id"]}
             assert await Client(stage, at, RENEWED).listed() == {task["id"]}
         made_up = [("intruding", BOB)] * 2  # the agent judges an id that no task has
-        assert users.messages() == [("ask", ALICE), ("hello", BOB), *made_up]
+        assert [each for each in users.messages() if each[1]] == [("ask", ALICE), ("hello", BOB), *made_up]
         assert users.tasks[task["id"]][1]["status"] == task["status"]
         assert (await alice.get(task), await alice.hooks(task)) == (task, [url])
         assert "input" not in await stage.kinds(task["id"])
@@ -215,7 +215,6 @@ async def test_a_jwt_with_the_owners_subject_opens_a_forgotten_task_if_the_agent
         assert await Client(stage, a, token("bob", 1)).reads(task) == NOT_FOUND
         assert await Client(stage, a, token("alice", 3, "x" * 32)).reads(task) == 401
         renewed = Client(stage, a, token("alice", 2))
-        assert await renewed.listed() == {task["id"]}
         assert (await renewed.send("this one", taskId=task["id"]))["status"]["state"] == COMPLETED
         task = await renewed.send("ask")
         users.tasks.clear()

@@ -43,7 +43,7 @@ async def test_authenticated_callers_share_nothing_at_an_agent_that_sees_one_cli
         for client, passed in ((alice, True), (bob, False)):
             task = await client.send("hello", referenceTaskIds=[chosen["id"], "elsewhere"])
             sent = last_message(users)["referenceTaskIds"]
-            assert (sent[0] in users.tasks, sent[1]) == (passed, "elsewhere")
+            assert [each in users.tasks for each in sent] == [passed, False]
             assert task["history"][0]["referenceTaskIds"] == [chosen["id"], "elsewhere"]
         alices_run = next(id_ for id_, (_, task) in users.tasks.items() if task["contextId"] == "chat")
         assert await bob.reads({"id": alices_run}) == NOT_FOUND

@@ -290,6 +290,7 @@ async def _sql_task_store(file: str) -> Any:
 
 async def main() -> None:
     import uvicorn
+from starlette.routing import Mount
 
     parser = argparse.ArgumentParser()
     parser.add_argument("--agent", choices=KINDS, required=True)
@@ -319,6 +320,8 @@ async def main() -> None:
     )
     routes = [*create_agent_card_routes(card), *create_jsonrpc_routes(handler, RPC_PATH, enable_v0_3_compat=older)]
     over_rest = create_rest_routes(handler, path_prefix=REST_PATH, enable_v0_3_compat=older)
+    if args.by_tenant:  # the SDK puts the tenant before the prefix, and its client after it
+        over_rest = [Mount(REST_PATH, routes=create_rest_routes(handler))]
     app = app_of([*routes, *over_rest], pages=args.pages)
     config = uvicorn.Config(app, host="127.0.0.1", port=args.port, log_level="warning", access_log=False)
     server = uvicorn.Server(config)
