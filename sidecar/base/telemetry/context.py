@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from bridge.lifecycle.chosen_ids import public_id
+from bridge.lifecycle.public_ids import journals_in, with_public_ids
 from sidecar.base.util.caches import BoundedDict
 
 PLAIN: Mapping[str, object] = {"plain": True}
@@ -26,6 +27,11 @@ def note_public_id(journal: str, named: str) -> None:
 def shown_id(journal: str) -> str:
     """Returns the id by which clients know a journal's task, as far as this process has learned it."""
     return _PUBLIC_IDS.get(journal) or public_id(journal)
+
+
+def shown_text(text: str) -> str:
+    """Returns a text with ``shown_id`` in place of each journal's id."""
+    return with_public_ids(text, {journal: shown_id(journal) for journal in journals_in(text)})
 
 
 class LogThrottle:

@@ -16,10 +16,10 @@ from typing import Any, TextIO
 
 import orjson
 
-from bridge.lifecycle.public_ids import journals_in, short_id, with_public_ids
+from bridge.lifecycle.public_ids import short_id
 from bridge.secret_names import LOG_FIELD, LOG_TEXT_NAME
 from sidecar.base.config import LogOptions
-from sidecar.base.telemetry.context import PLAIN, shown_id
+from sidecar.base.telemetry.context import PLAIN, shown_id, shown_text
 from sidecar.base.util.command_line import DIM, paint, visible
 
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName", "color_message"}
@@ -160,10 +160,9 @@ def _hidden(key: str, value: Any) -> Any:
 
 def _message(record: logging.LogRecord) -> str:
     try:
-        text = record.getMessage()
+        return shown_text(record.getMessage())
     except Exception as error:  # noqa: BLE001 - a bad format string must not break the caller
         return f"{record.msg!r} (cannot be formatted: {error})"
-    return with_public_ids(text, {journal: shown_id(journal) for journal in journals_in(text)})
 
 
 def _to_json(line: dict[str, Any]) -> bytes:

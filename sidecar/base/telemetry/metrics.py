@@ -86,7 +86,7 @@ COUNTERS: tuple[Metric, ...] = (
     Metric("dead_letters", "handoffs that failed because their attempts were used up"),
     Metric("oversized", "runs that were stopped because their journal was over journal.task_bytes_max"),
     Metric("purged", "finished tasks deleted after their retention period"),
-    Metric("bypassed", "requests that went to the agent unjournalled, because the journal could not be written"),
+    Metric("bypassed", "messages that went to the agent unjournalled, because the journal could not be written"),
     Metric("owner_failures", "internal errors while driving a task"),
     Metric("moved", "handoffs assigned to other voters after a membership change"),
     Metric("recovery_failures", "internal errors while recovering a task"),

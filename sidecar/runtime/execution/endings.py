@@ -27,6 +27,7 @@ from bridge.run.state import Request
 from sidecar.base.errors import StoreError
 from sidecar.base.ports import EntryReader
 from sidecar.base.records import Caller, Json
+from sidecar.base.telemetry.context import shown_text
 from sidecar.base.util.background import backoff
 from sidecar.base.util.command_line import counted
 from sidecar.runtime.agent_state.local_agent import LocalAgent
@@ -176,6 +177,8 @@ class RunFinisher:
         self._log(level, "task %s: %s", notices.orphaned_message(reason))
 
     def _review(self, relay: Relay, body: Json) -> None:
+        if "detail" in body:  # it may name another task
+            body = body | {"detail": shown_text(body["detail"])}
         relay.write_review(Kind.REVIEW, {"attempt": self._journal.handoff.attempts, **body})
         self._env.observer.count("reviews", reason=body["reason"])
         template = "task %s: needs review: %s; see dhp-sidecar review show %s"

@@ -152,6 +152,8 @@ class Agent(Nothing):
             events = self.work(call["params"]["message"]["parts"][0]["text"])
             task = next(events)["task"]
             polled_tasks[task["id"]] = task
+            if not (args.polled or call["params"].get("configuration", {}).get("returnImmediately")):
+                run_unseen(events, task)
             self.answer({**envelope, "result": {"task": task}})
             threading.Thread(target=run_unseen, args=(events, task), daemon=True).start()
         elif stale["id"] in polled_tasks:

@@ -64,9 +64,8 @@ async def test_a_client_lends_its_key_for_the_card(stage, launch, agent, tmp_pat
 
     async def works():
         await stage.ready(sidecar)
-        seen = stage.stream(sidecar, "SendStreamingMessage", message("hello"))
-        await seen.ended()
-        assert seen.completed
+        task = (await stage.rpc(sidecar, "SendMessage", message("hello")))["task"]
+        assert task["status"]["state"] == "TASK_STATE_COMPLETED"
 
     served = await sidecar.noted("serving")
     await wait_for(reads_card)

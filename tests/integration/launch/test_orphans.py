@@ -53,7 +53,8 @@ class Shop:
             body = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": params}
             url = f"{(at or self.sidecar).url}/rpc"
             reply = await self.stage.web.post(url, json=body, headers={"A2A-Version": "1.0", **(headers or {})})
-            return reply.json()["result"]["task"]
+            task = reply.json()["result"]["task"]
+            return task | {"journal": await self.journal_of(task["id"])}
 
         params = message(f"{ORDER} at:{self.place}", **fields)
         return asyncio.ensure_future(call())
@@ -66,7 +67,11 @@ class Shop:
             with pytest.raises(httpx.TransportError):
                 await call
         await self.stage.restart(self.sidecar)
-        return await self.stage.task_ids()
+        return [await self.journal_of(task) for task in await self.stage.task_ids()]
+
+    async def journal_of(self, task):
+        """The agent names the task of a blocking call only at its end, so an orphan is known by its journal."""
+        return (await self.stage.handoff(task)).task_id
 
     async def has(self, task, kind):
         async def is_there():
@@ -110,8 +115,8 @@ async def test_an_orphan_absorbs_one_retry_of_its_sender(tea, headers, fields, i
     await tea.sidecar.noted("ordering", 2)
     tea.stage.go()
     task = await retry
-    assert (task["id"], task["status"]["state"], len(tea.payments)) == (orphan, COMPLETED, 1)
-    assert ((await tea.order(headers, **fields))["id"] != orphan, len(tea.payments)) == (True, 2)
+    assert (task["journal"], task["status"]["state"], len(tea.payments)) == (orphan, COMPLETED, 1)
+    assert ((await tea.order(headers, **fields))["journal"] != orphan, len(tea.payments)) == (True, 2)
 
 
 async def test_a_retry_that_is_cut_off_too_is_absorbed_again(tea):
@@ -123,14 +128,14 @@ async def test_a_retry_that_is_cut_off_too_is_absorbed_again(tea):
     await wait_for(is_absorbed)
     await tea.cut_off(retry)
     tea.stage.go()
-    assert ((await tea.order(ALICE))["id"], len(tea.payments)) == (orphan, 1)
+    assert ((await tea.order(ALICE))["journal"], len(tea.payments)) == (orphan, 1)
 
 
 async def test_another_customer_gets_a_tea_of_his_own(tea):
     [orphan] = await tea.cut_off(tea.order(ALICE, messageId="order-17"))
     tea.stage.go()
-    assert (await tea.order(BOB, messageId="order-17"))["id"] != orphan
-    assert ((await tea.order(ALICE, messageId="order-17"))["id"], len(tea.payments)) == (orphan, 2)
+    assert (await tea.order(BOB, messageId="order-17"))["journal"] != orphan
+    assert ((await tea.order(ALICE, messageId="order-17"))["journal"], len(tea.payments)) == (orphan, 2)
 
 
 async def test_a_task_whose_id_was_streamed_absorbs_nothing(tea):
@@ -140,7 +145,7 @@ async def test_a_task_whose_id_was_streamed_absorbs_nothing(tea):
     [orphan] = await tea.cut_off()
     tea.stage.go()
     await tea.has(orphan, "completed")
-    assert ((await tea.order(contextId="table-4"))["id"] != orphan, len(tea.payments)) == (True, 2)
+    assert ((await tea.order(contextId="table-4"))["journal"] != orphan, len(tea.payments)) == (True, 2)
 
 
 @pytest.mark.parametrize("is_recorded", [True, False], ids=["a payment", "a line in a file"])
@@ -156,7 +161,7 @@ async def test_an_anonymous_orphan_waits_for_a_review_after_an_equal_message(tea
     await tea.sidecar.noted("ordering", 3)
     tea.stage.go()
     task, review = await retry, await tea.review()
-    assert (task["id"] != orphan, task["status"]["state"]) == (True, COMPLETED)
+    assert (task["journal"] != orphan, task["status"]["state"]) == (True, COMPLETED)
     assert (review["task"], review["reason"], paid()) == (orphan, "unconfirmed", 1)
     await tea.allow(orphan)
     await tea.has(orphan, "completed")
@@ -169,7 +174,7 @@ async def test_an_anonymous_message_waits_for_a_review_if_the_orphan_has_paid(te
     await tea.has(orphan, "completed")
     other = tea.order()
     review = await tea.review()
-    assert (orphan in review["detail"], len(tea.payments)) == (True, 1)
+    assert ((await tea.stage.handoff(orphan)).public in review["detail"], len(tea.payments)) == (True, 1)
     await tea.allow(review["task"])
     assert ((await other)["status"]["state"], len(tea.payments)) == (COMPLETED, 2)
 
@@ -180,15 +185,15 @@ async def test_a_retry_with_other_metadata_neither_joins_nor_pays_again(tea):
     await tea.has(orphan, "completed")
     retry = tea.order(ALICE, metadata={"sentAt": 2})
     review = await tea.review()
-    assert (orphan in review["detail"], len(tea.payments)) == (True, 1)
+    assert ((await tea.stage.handoff(orphan)).public in review["detail"], len(tea.payments)) == (True, 1)
     await tea.allow(review["task"])
-    assert (await retry)["id"] != orphan
+    assert (await retry)["journal"] != orphan
 
 
 async def test_a_random_message_id_still_finds_an_anonymous_orphan(tea):
     [orphan] = await tea.cut_off(tea.order(messageId=(same := str(uuid4()))))
     tea.stage.go()
-    assert (await tea.order(messageId=same))["id"] == orphan
+    assert (await tea.order(messageId=same))["journal"] == orphan
     assert ((await tea.order())["status"]["state"], len(tea.payments)) == (COMPLETED, 2)
 
 
@@ -207,7 +212,7 @@ async def test_a_standby_absorbs_the_retry_but_not_while_the_sender_waits(stage,
         calls = [tea.order(ALICE, first), tea.order(ALICE, second)]
         await first.noted("ordering", 3)
         stage.go()
-        assert sorted(task["id"] == orphan for task in await asyncio.gather(*calls)) == [False, True]
+        assert sorted(task["journal"] == orphan for task in await asyncio.gather(*calls)) == [False, True]
         assert len(bank.requests) == 2
     await stage.verify()
 

@@ -65,7 +65,7 @@ async def test_messages_go_past_a_journal_that_cannot_be_written(stage: Stage, d
     ] == -32603
     past, done = await ask(stage, sidecar, "SendMessage", message("answer", taskId=unknown))
     assert (past, done["result"]["task"]["status"]["state"]) == ("?1", COMPLETED)
-    assert await stage.metric(sidecar, "bypassed") == 7
+    assert await stage.metric(sidecar, "bypassed") == 4
     assert await stage.task_ids() == [known]
 
     disk.mend()

@@ -74,16 +74,16 @@ async def test_clients_get_errors_during_an_outage_and_no_events_are_lost(stage:
         sidecar = stage.sidecar(agent.url)
         await stage.ready()
         streamed = stage.stream(sidecar, "SendStreamingMessage", message("streamed"))
-        blocked = asyncio.ensure_future(stage.rpc(sidecar, "SendMessage", message("blocked")))
-        await wait_for(lambda: streamed.text.count(" ") > 5 and agent_side.counted.get("blocked", 0) > 5)
+        other = stage.stream(sidecar, "SendStreamingMessage", message("other"))
+        await wait_for(lambda: streamed.text.count(" ") > 5 and other.text.count(" ") > 5)
         running = await stage.task_ids()
         disk.fail()
         again = message("while the disk fails")
         refused = await stage.rpc(sidecar, "SendMessage", again)
         complaint(refused["error"])
         reads = await asyncio.gather(stage.task(sidecar, streamed.task_id), stage.rpc(sidecar, "ListTasks", {}))
-        complaint((await blocked)["error"])
-        await wait_for(lambda: streamed.done)
+        await wait_for(lambda: streamed.done and other.done)
+        complaint(other.rpc_error)
         complaint(streamed.rpc_error)
         assert reads[0]["status"]["state"] == WORKING
         assert sorted(task["id"] for task in reads[1]["tasks"]) == sorted(running)
@@ -106,8 +106,8 @@ async def test_clients_get_errors_during_an_outage_and_no_events_are_lost(stage:
         for task_id in running:
             done = await wait_for(partial(finished, stage, sidecar, task_id))
             texts.append("".join(part["text"] for part in done["artifacts"][0]["parts"]))
-        assert sorted(texts) == sorted([agent_side.text("streamed"), agent_side.text("blocked")])
-        sent = (await stage.rpc(sidecar, "SendMessage", again))["task"]
+        assert sorted(texts) == sorted([agent_side.text("streamed"), agent_side.text("other")])
+        sent = await stage.outcome(sidecar, again)
         assert sent["status"]["state"] == COMPLETED
         assert agent_side.play.asked.count("SendStreamingMessage") == 3
     await stage.verify()

@@ -18,6 +18,10 @@ async def test_a_finished_task_goes_after_its_time_and_its_message_begins_a_new_
         return await stage.task_ids() == []
 
     await wait_for(gone, 20, "its time is over")
+    assert (await stage.task(a, first.task_id))["id"] == first.task_id  # the agent still has it
+    agent.kill()
+    await stage.restart(agent)
+    await stage.ready()
     answer = await stage.rpc(a, "GetTask", {"id": first.task_id})
     assert answer["error"]["code"] == -32001
     assert (await stage.rpc(a, "ListTasks", {}))["totalSize"] == 0
