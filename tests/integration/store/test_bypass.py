@@ -78,9 +78,9 @@ async def test_messages_go_past_a_journal_that_cannot_be_written(stage: Stage, d
     past, after = await ask(stage, sidecar, "SendMessage", message("questions=1"))
     assert past is None
     assert after["result"]["task"]["id"] in await stage.task_ids()
-    past, found = await ask(stage, sidecar, "GetTask", {"id": unknown})  # now it is taken in
-    assert (past, found["result"]["status"]["state"]) == (None, COMPLETED)
-    assert unknown in await stage.task_ids()
+    past, found = await ask(stage, sidecar, "GetTask", {"id": unknown})  # it stays the agent's own
+    assert (past, found["result"]["status"]["state"]) == ("?1", COMPLETED)
+    assert unknown not in await stage.task_ids()
     await stage.verify()
 
 

@@ -109,7 +109,7 @@ async def test_clients_get_errors_during_an_outage_and_no_events_are_lost(stage:
         assert sorted(texts) == sorted([agent_side.text("streamed"), agent_side.text("other")])
         sent = await stage.outcome(sidecar, again)
         assert sent["status"]["state"] == COMPLETED
-        assert agent_side.play.asked.count("SendStreamingMessage") == 3
+        assert len(agent_side.play.sent) == 3
     await stage.verify()
 
 
