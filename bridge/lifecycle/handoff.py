@@ -33,7 +33,6 @@ from bridge.lifecycle.answered import ForwardStage
 from bridge.lifecycle.attempts import OPERATOR, AttemptPhase, ExemptRuns, Headway
 from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.coverage import Coverage
-from bridge.lifecycle.envelope import is_random_uuid
 from bridge.lifecycle.push import PUSHES, Outbox
 from bridge.lifecycle.queue import Place
 from bridge.lifecycle.sender import Sender
@@ -152,9 +151,8 @@ class Handoff:
 
     @property
     def can_be_listed(self) -> bool:
-        """Whether its message identifies the run of a blocking call, which has no id until it ends."""
-        first = self.dispatched
-        return self.attempts == 1 and "unary" in first and is_random_uuid(first["key"]["messageId"])
+        """Whether the run is the only one of a blocking call, which has no id until it ends."""
+        return self.attempts == 1 and "unary" in self.dispatched
 
     @property
     def public(self) -> str:

@@ -196,7 +196,7 @@ class StreamRun(Run):
                 pieces, is_cut_off = parser.finish(), True
             cost = parser.buffered + sum([memory.json_cost(text, memory.REQUEST_COPIES) for text, _ in pieces])
             await reservation.grow(cost)  # meanwhile the stream is not read, so the agent gets back-pressure
-            events, refusal = await self._decode(pieces, is_sse=parser.is_sse, is_cut_off=is_cut_off)
+            events, refusal = await self._decode(pieces, is_sse=bool(parser.is_sse), is_cut_off=is_cut_off)
             del pieces  # they may be large, and so may the events
             if events:
                 yield events

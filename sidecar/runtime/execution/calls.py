@@ -40,6 +40,7 @@ from bridge.a2a.turns.resume import (
     with_ids,
 )
 from bridge.lifecycle.chosen_ids import chosen_id
+from bridge.lifecycle.envelope import is_random_uuid
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import DEQUEUED
 from bridge.lifecycle.states import State
@@ -529,11 +530,11 @@ class TaskAgentClient(StoredHeaders):
 
     async def find_run(self) -> str:
         """Returns the id of the one task that the agent lists with a blocking call's message, or ""."""
-        if not self._handoff.can_be_listed:
+        message_id = self._handoff.dispatched["key"]["messageId"]
+        if not (self._handoff.can_be_listed and is_random_uuid(message_id)):
             return ""
         question = Question("ListTasks", in_tenant(self._tenant), self._task_headers(), PAGES_MAX)
         listed = (await query_local_agent(self._agent.link, question)).tasks
-        message_id = self._handoff.dispatched["key"]["messageId"]
         found = [name for name, task in listed.items() if message_id in task.messages]
         return found[0] if len(found) == 1 else ""
 

@@ -21,7 +21,7 @@ from bridge.run import machine, rules
 from bridge.run.slot import KeptFor, TaskSlot
 from bridge.run.state import AT_REST, Facts, Run, RunPhase
 from sidecar.base.errors import FilesInDoubt, StoreError
-from sidecar.base.ports import EntryReader
+from sidecar.base.ports import TaskCatalog
 from sidecar.base.resources import memory
 from sidecar.base.resources.pacing import take_turn
 from sidecar.base.util.background import fair_timeout, spawn
@@ -51,7 +51,7 @@ class RunDriver:
 
     def __init__(  # noqa: PLR0913
         self, env: Environment, scheduler: RunScheduler, *, journal: OwnedJournal, facts: Facts,
-        agent: AgentOperations, endings: RunFinisher, background: BackgroundTasks, store: EntryReader,
+        agent: AgentOperations, endings: RunFinisher, background: BackgroundTasks, store: TaskCatalog,
     ) -> None:  # fmt: skip
         self._env, self._scheduler, self._journal, self._facts = env, scheduler, journal, facts
         self.agent, self._endings, self._background = agent, endings, background

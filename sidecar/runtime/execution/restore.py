@@ -34,7 +34,7 @@ from bridge.resume.bookkeeping import covers_file
 from bridge.review import DONE
 from bridge.step_kinds import database_of
 from sidecar.base.errors import AgentUnavailable, StoreError, WorkspaceError
-from sidecar.base.ports import EntryReader, KeyValue
+from sidecar.base.ports import KeyValue, TaskCatalog
 from sidecar.base.records import Caller, Json, TaskView
 from sidecar.base.util.command_line import visible
 from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
@@ -116,7 +116,7 @@ class _Replayed(NamedTuple):
     failed: bool = False
 
 
-class RestoreStore(EntryReader, KeyValue, Protocol):
+class RestoreStore(TaskCatalog, KeyValue, Protocol):
     """The store operations that ``ConversationRestorer`` uses."""
 
 

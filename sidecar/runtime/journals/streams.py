@@ -356,7 +356,7 @@ class StreamHub:
                 if ended:
                     elsewhere = next((note.elsewhere for note in notes if note.elsewhere), None)
                     break
-                notes = frames = batch = []  # they may be large, and the next event may be hours away
+                notes, frames, batch = (), [], []  # they may be large, and the next event may be hours away
                 reservation.release()
                 if head > cursor:
                     cursor = head

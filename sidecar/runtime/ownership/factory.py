@@ -11,7 +11,7 @@ from typing import Protocol
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.journal import Entry
 from bridge.lifecycle.handoff import Handoff
-from sidecar.base.ports import EntryReader, Inbox, JournalStore, KeyValue, ReplicaCache
+from sidecar.base.ports import Inbox, JournalStore, KeyValue, ReplicaCache, TaskCatalog
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup, redirect_first_message
 from sidecar.runtime.agent_state.runs import Runs
@@ -38,7 +38,7 @@ from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.runtime.workspace.turns import TaskWorkspace
 
 
-class OwnerStore(EntryReader, Inbox, JournalStore, KeyValue, ReplicaCache, Protocol):
+class OwnerStore(TaskCatalog, Inbox, JournalStore, KeyValue, ReplicaCache, Protocol):
     """The store operations that the objects of an owned handoff use."""
 
 

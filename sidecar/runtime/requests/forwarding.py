@@ -131,7 +131,9 @@ class Forwarder:
         if not (self._access.agent_decides and self._agent.link.ready and self._credentials.secrets_of(headers)):
             return False
         run = await self._run_here(task, public, caller)
-        first = await self._store.entries(task, 0, 1) if run is not None and run.state is State.SUSPENDED else ()
+        if run is None or run.state is not State.SUSPENDED:
+            return False
+        first = await self._store.entries(task, 0, 1)
         return bool(first) and self._credentials.may_be_same_caller(parse_entry(first[0]), headers)
 
     async def _run_here(self, task: str, public: str, caller: Caller) -> TaskAccess | None:

@@ -290,7 +290,7 @@ async def _sql_task_store(file: str) -> Any:
 
 async def main() -> None:
     import uvicorn
-from starlette.routing import Mount
+    from starlette.routing import Mount
 
     parser = argparse.ArgumentParser()
     parser.add_argument("--agent", choices=KINDS, required=True)
