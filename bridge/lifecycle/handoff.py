@@ -151,9 +151,8 @@ class Handoff:
 
     @property
     def can_be_listed(self) -> bool:
-        """Whether its message identifies the run of a blocking call, which has no id until it ends."""
-        first = self.dispatched
-        return self.attempts == 1 and "unary" in first and is_random_uuid(first["key"]["messageId"])
+        """Whether the run is the only one of a blocking call, which has no id until it ends."""
+        return self.attempts == 1 and "unary" in self.dispatched
 
     @property
     def public(self) -> str:
