@@ -31,7 +31,7 @@ from bridge.jsontext import Json
 from bridge.lifecycle import answered
 from bridge.lifecycle.answered import ForwardStage
 from bridge.lifecycle.attempts import OPERATOR, AttemptPhase, ExemptRuns, Headway
-from bridge.lifecycle.chosen_ids import is_random_uuid, public_id
+from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.coverage import Coverage
 from bridge.lifecycle.push import PUSHES, Outbox
 from bridge.lifecycle.queue import Place
