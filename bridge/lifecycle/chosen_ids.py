@@ -18,9 +18,6 @@ _PLAIN = re.compile(r"[A-Za-z0-9][\w.-]*", re.ASCII)
 #: The member list's journal, and the UUIDs of version 8 that sidecars derive for later tasks.
 _RESERVED = re.compile(r"members|[0-9a-f]{8}-[0-9a-f]{4}-8[0-9a-f-]{21}")
 _NUMBERED = re.compile(r"_([\w.:-]+)\.try\d+", re.ASCII)
-_RANDOM_UUID = re.compile(
-    r"[0-9a-f]{8}(-?)[0-9a-f]{4}\1[47][0-9a-f]{3}\1[89ab][0-9a-f]{3}\1[0-9a-f]{12}", re.IGNORECASE | re.ASCII
-)
 _UUID_DIGITS = re.compile(r"[0-9a-f]{32}")
 _UUID_DECORATION = re.compile(r"urn:|uuid:|[{}-]")
 
@@ -53,12 +50,3 @@ def as_uuid(task: str) -> str:
     """Returns the digits of a UUID in any spelling, since an agent may take all for one id; "" for another id."""
     digits = _UUID_DECORATION.sub("", task.lower())
     return digits if _UUID_DIGITS.fullmatch(digits) else ""
-
-
-def is_random_uuid(text: str) -> bool:
-    """Returns whether a messageId is an unguessable UUID: version 4 or 7, with or without hyphens.
-
-    Version 1 encodes time and host, and versions 3 and 5 are computed from names. Another caller could produce the
-    same id, so without authentication a repeat of one does not identify the caller.
-    """
-    return _RANDOM_UUID.fullmatch(text) is not None

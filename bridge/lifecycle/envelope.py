@@ -9,6 +9,7 @@ entries.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from hashlib import sha256
 from typing import Any, NamedTuple, NotRequired, TypedDict
@@ -162,6 +163,20 @@ def verify_envelope(dispatched: DispatchedBody) -> None:
         raise BrokenChain(1, "the handoff id is not the hash of the intent")
     if found[1] != expected[1]:
         raise BrokenChain(1, "the task id does not match the message key")
+
+
+_RANDOM_UUID = re.compile(
+    r"[0-9a-f]{8}(-?)[0-9a-f]{4}\1[47][0-9a-f]{3}\1[89ab][0-9a-f]{3}\1[0-9a-f]{12}", re.IGNORECASE | re.ASCII
+)
+
+
+def is_random_uuid(text: str) -> bool:
+    """Returns whether a messageId is an unguessable UUID: version 4 or 7, with or without hyphens.
+
+    Version 1 encodes time and host, and versions 3 and 5 are computed from names. Another caller could produce the
+    same id, so without authentication a repeat of one does not identify the caller.
+    """
+    return _RANDOM_UUID.fullmatch(text) is not None
 
 
 def _intent(kind: str, inputs: dict[str, Any]) -> Intent:

@@ -21,7 +21,7 @@ from bridge.a2a.task.journal_fold import message_of
 from bridge.journal import Kind
 from bridge.jsontext import Json, objects_in
 from bridge.lifecycle import answered
-from bridge.lifecycle.chosen_ids import is_random_uuid
+from bridge.lifecycle.envelope import is_random_uuid
 from bridge.lifecycle.states import State
 
 # -----------------------------------------------------------------------------------------------------------------

@@ -39,7 +39,8 @@ from bridge.a2a.turns.resume import (
     unary_message,
     with_ids,
 )
-from bridge.lifecycle.chosen_ids import chosen_id, is_random_uuid
+from bridge.lifecycle.chosen_ids import chosen_id
+from bridge.lifecycle.envelope import is_random_uuid
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import DEQUEUED
 from bridge.lifecycle.states import State

@@ -22,12 +22,13 @@ from bridge.calls.services.children import CHILD_HIDDEN, Parent, parse_child_ali
 from bridge.entries import InputBody, parse_entry
 from bridge.journal import Kind
 from bridge.jsontext import parse
-from bridge.lifecycle.chosen_ids import is_random_uuid, public_id
+from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.envelope import (
     MessageKey,
     digest_of_message,
     handoff_id,
     intent_of_message,
+    is_random_uuid,
     key_hash,
     task_id,
 )

@@ -6,11 +6,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from bridge.errors import BrokenChain
-from bridge.lifecycle.chosen_ids import is_random_uuid
 from bridge.lifecycle.envelope import (
     MessageKey,
     handoff_id,
     intent_of_message,
+    is_random_uuid,
     key_hash,
     task_id,
     verify_envelope,
