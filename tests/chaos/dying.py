@@ -16,7 +16,6 @@ from typing import Any
 
 import httpx
 
-from bridge.lifecycle.handoff import Handoff
 from bridge.run.rules import CONFIRM_MS
 from tests.integration.support.recording import Json, Recording
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
@@ -140,10 +139,10 @@ class Cast:
         """Every task of the store has ended, as expected, after no more runs than were counted; all verifies."""
         stage = self.stage
         messages: dict[str, str] = {}
-        for task_id in set(await stage.task_ids()) - self._settled:
-            await wait_for(partial(self._ended, task_id), PATIENCE_S, f"{task_id} ends")
-            entries = await stage.journal(task_id)
-            handoff = Handoff.fold(task_id, entries)
+        for listed in set(await stage.task_ids()) - self._settled:
+            await wait_for(partial(self._ended, listed), PATIENCE_S, f"{listed} ends")
+            entries, handoff = await stage.journal(listed), await stage.handoff(listed)
+            task_id = handoff.public  # its agent may have named it meanwhile
             first = handoff.dispatched["intent"]["inputs"]["message"]
             twin = messages.setdefault(first["messageId"], task_id)
             assert twin == task_id, f"{twin} and {task_id} are of one message"
@@ -164,8 +163,7 @@ class Cast:
         return self.deaths > deaths or not sidecar.alive
 
     async def _ended(self, task_id: str) -> bool:
-        entries = await self.stage.journal(task_id)
-        return Handoff.fold(task_id, entries).terminal is not None
+        return (await self.stage.handoff(task_id)).terminal is not None
 
 
 def tagged(text: str, **fields: Any) -> Json:
