@@ -113,9 +113,10 @@ class Entry(NamedTuple):
     body: bytes | None
 
 
-CONTENT_BEGINS = b'{"phase":"content"'
-BULK_BEGINS = (CONTENT_BEGINS, b'{"phase":"files","call":0,"more":true')
-"""The beginnings of the ``call`` entries that hold the bulk of a task's files (``bridge.workspace.history``)."""
+CONTENT_BEGINS = b'{"phase":"content","call":0,"chunks"'
+"""The beginning of an entry with the content of files (``bridge.workspace.history``)."""
+BULK_BEGINS = (b'{"phase":"content"', b'{"phase":"files","call":0,"more":true')
+"""The beginnings of the entries that hold the bulk of a task's files, and ``bridge.calls.stored.passages``."""
 
 
 UNLOADED = b'{"phase":"content","call":0}'
@@ -123,12 +124,12 @@ UNLOADED = b'{"phase":"content","call":0}'
 
 
 def is_bulk(entry: Entry) -> bool:
-    """Returns whether an entry holds files. Only a restore reads its body, and many journals may have the same."""
+    """Returns whether an entry holds files or a passage. No fold needs its body, and many journals may have it."""
     return entry.kind is Kind.CALL and entry.body is not None and entry.body.startswith(BULK_BEGINS)
 
 
 def unloaded(entry: Entry) -> Entry:
-    """Returns an entry without the files that it holds. A damaged one keeps them, so that its check fails."""
+    """Returns an entry without its bulk. A damaged one keeps that, so that its check fails."""
     is_intact = is_bulk(entry) and sha256(entry.body or b"").hexdigest() == entry.body_hash
     return entry._replace(body=UNLOADED) if is_intact else entry
 

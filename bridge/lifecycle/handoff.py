@@ -27,7 +27,7 @@ from bridge.entries import (
 )
 from bridge.errors import BrokenChain, IllegalTransition
 from bridge.journal import NO_FENCE, REVIEWS, TERMINAL, UNLOADED, Entry, Fence, Kind, Tip, check_link, genesis
-from bridge.jsontext import Json
+from bridge.jsontext import Json, object_at
 from bridge.lifecycle import answered
 from bridge.lifecycle.answered import ForwardStage
 from bridge.lifecycle.attempts import OPERATOR, AttemptPhase, ExemptRuns, Headway
@@ -411,6 +411,7 @@ def _call(handoff: Handoff, entry: Entry, body: Json) -> None:
     handoff.calls = handoff.calls or CallLedger()
     handoff.calls.apply(body)
     handoff.coverage.on_call(body)
+    handoff.exempt -= object_at(body, "request").get("apart", 0)  # passages count, even while they are unloaded
     if phase in (CallPhase.CONTENT, CallPhase.FILES):  # snapshots have their own limit, which fails no task
         handoff.exempt += len(entry.body or b"")
     elif phase == CallPhase.FORK:  # the entries that a fork has copied do not count towards the limit

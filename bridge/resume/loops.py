@@ -19,6 +19,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, Final
 
 from bridge.a2a.task.journal_fold import message_of
@@ -295,7 +296,10 @@ class _Chain:
     def __init__(self, last: ModelCall, checkpoint: Transcript) -> None:
         self.calls, self.checkpoint = [last], checkpoint
         self.oldest: Transcript | None = checkpoint
-        self._places = {call.id: at for at, item in enumerate(checkpoint.items) for call in item.calls}
+
+    @cached_property
+    def _places(self) -> dict[str, int]:
+        return {call.id: at for at, item in enumerate(self.checkpoint.items) for call in item.calls}
 
     def add(self, call: ModelCall) -> None:
         self.calls.append(call)

@@ -304,7 +304,7 @@ class History:
             self.unprotected, self.decision = body["reason"], ""
         elif phase is not None:
             self._apply_call(position, body, at)
-        self.stored_bytes += len(text) if phase in (CallPhase.CONTENT, CallPhase.FILES) else 0
+        self.stored_bytes += len(text) if is_content or phase == CallPhase.FILES else 0
 
     def _leave_out(self, paths: Sequence[str], run: int) -> None:
         tools = (each for each in self.points.values() if each.role == TOOL and each.run == run)

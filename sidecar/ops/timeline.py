@@ -21,6 +21,7 @@ from bridge.calls.log import CallLog, Source
 from bridge.calls.stored.bodies import Intent, Miss
 from bridge.calls.stored.commands import ending, result_in
 from bridge.calls.stored.ledger import REVIEW_ENTRY, step_of
+from bridge.calls.stored.passages import is_passage
 from bridge.entries import (
     BoundBody,
     ClaimedBody,
@@ -98,6 +99,8 @@ def timeline(entries: Sequence[Entry], *, colour: bool = False, everything: bool
         detail = (
             describe(first, runs.get(first.seq, 0))
             if first is last
+            else f"{len(group)} passages of the request above"
+            if is_passage(first)
             else f"files: {len(group)} entries of content and paths in {took}"
             if is_bulk(first)
             else f"{len(group)} events in {took}: {_artifacts(group)}"
@@ -193,7 +196,7 @@ def row(entry: Entry, runs: int = 0) -> Json:
 def groups(entries: Sequence[Entry], *, everything: bool) -> Iterator[list[Entry]]:
     """Yields each entry alone, except consecutive events or saved files, unless ``everything`` is set."""
     for (*folds, _), run in groupby(
-        entries, lambda entry: (entry.kind == Kind.EVENT, is_bulk(entry), entry.fence)
+        entries, lambda entry: (entry.kind == Kind.EVENT, is_bulk(entry), is_passage(entry), entry.fence)
     ):
         group = list(run)
         if any(folds) and not everything and len(group) >= FOLD_FROM:
@@ -283,7 +286,11 @@ def _snapshot(body: Json) -> str:
 
 _ABOUT_FILES: dict[str, Callable[[Json], str]] = {
     "files": _snapshot,
-    "content": lambda body: f"files: {sum(size for _, size in body['chunks']):,} bytes of new content",
+    "content": lambda body: (
+        f"a passage of the request above: {len(body['text']):,} characters"
+        if "text" in body
+        else f"files: {sum(size for _, size in body['chunks']):,} bytes of new content"
+    ),
     "ignored": lambda body: (
         f"files: git-ignored and too large to save: {listed([*map(unescaped, body['paths'])])}"
     ),

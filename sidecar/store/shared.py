@@ -1,9 +1,9 @@
 """Bodies that a store keeps once, however many journals have them.
 
-Every task's journal has all of its files, so the tasks of one directory have many equal entries. A store moves
-their bodies into a table of their own, under their hash, and leaves a stub in each entry's row. A trigger deletes
-a body with its last entry, in the same transaction. Readers get whole entries, so replication, exports, retention
-and erasure still treat each journal on its own.
+Every task's journal has all of its files, and its prompts have all earlier turns. So the tasks of one directory or
+one conversation have many equal entries. A store moves their bodies into a table of their own, under their hash,
+and leaves a stub in each entry's row. A trigger deletes a body with its last entry, in the same transaction.
+Readers get whole entries, so replication, exports, retention and erasure still treat each journal on its own.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def read_whole(
             return [
                 each._replace(body=opened(bodies[each.body_hash])) if _is_stub(each) else each for each in found
             ]
-    raise StoreCorrupt(f"task {task}: the store lacks the content of saved files")
+    raise StoreCorrupt(f"task {task}: the store lacks the content of saved files or requests")
 
 
 def _is_stub(entry: Entry) -> bool:

@@ -162,7 +162,7 @@ def text_at(position: int, deltas: Mapping[int, Delta]) -> str:
     """Returns the text that was stored at a position.
 
     Raises:
-        LookupError: a delta that it needs is missing, or refers to no earlier one.
+        LookupError: a delta that it needs is missing, lacks a passage, or refers to no earlier one.
     """
     parts: list[str] = []
     wanted: list[str | tuple[int, int, float]] = [(position, 0, float("inf"))]
@@ -174,6 +174,8 @@ def text_at(position: int, deltas: Mapping[int, Delta]) -> str:
         found: list[str | tuple[int, int, float]] = []
         offset = 0
         for each in deltas[at]:
+            if each is None:
+                raise LookupError(at)
             size = len(each) if isinstance(each, str) else each[2] - each[1]
             low, high = max(start - offset, 0), int(min(end - offset, size))
             offset += size

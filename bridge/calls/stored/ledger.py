@@ -45,7 +45,7 @@ may hold a secret are encrypted together in ``sealed``. ``bodies`` has the membe
 - ``fork``: the entries that ``bridge.forks.copies`` describes follow (``copying``), or are complete.
 - ``decided``: among those, the ``effects`` of an operator's resolution.
 
-``bridge.workspace.history`` describes the phases that hold a task's files.
+``bridge.workspace.history`` describes the phases that hold a task's files. ``passages`` also uses ``content``.
 """
 
 from __future__ import annotations

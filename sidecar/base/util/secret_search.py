@@ -20,6 +20,12 @@ _CUT_MIN: Final = 6
 _UNPACKED_BYTES: Final = 1 << 20
 _IMAGE = re.compile(rb"\x89PNG|\xff\xd8\xff|(?:data:image/\w+;base64,)?(?:iVBORw0KGgo|/9j/)[\w+/]*+=*\Z")
 _INDEX = re.compile(rb'ndex": ?\d+')
+CLEAN: Final[set[int]] = set()
+"""The hashes of texts, each with a run's known secrets, in which a search has found nothing.
+
+All runs share it, because each turn of a conversation is a run whose prompts repeat the turns before it.
+"""
+_SHARED_MIN: Final = 64
 
 
 class SecretSearch:
@@ -94,7 +100,13 @@ class SecretSearch:
     def _text(self, text: str, name: str) -> str:
         searched, key = self._searched, hash((name, text))
         if key not in searched:
+            if (shared_key := hash((key, known := self._known))) in CLEAN:
+                return text
             new = self._unpacked(old := as_bytes(text), name)
+            if new == old and known is self._known and len(text) >= _SHARED_MIN:
+                CLEAN.add(shared_key)
+                if len(CLEAN) > _SEARCHED_MAX:
+                    CLEAN.clear()
             searched[key] = None if new == old else new.decode(errors="replace")
             if len(searched) > _SEARCHED_MAX:
                 self._searched = {}

@@ -314,7 +314,8 @@ class OpenStep:
         run.learn_secrets_of_message()
         if self.env.config.stores_requests:
             run.requests.note_secrets(self.call, request.path, dict(request.headers))
-            if run.secrets.has_much_new(request.content):  # the result is kept for the intent
+            # The result is kept for the intent. A rehearsal writes none.
+            if run.journal is not None and run.secrets.has_much_new(request.content):
                 body = self.call.body or request.content.decode(errors="replace")
                 await asyncio.to_thread(run.secrets.without, body)
 

@@ -16,10 +16,11 @@ from bridge.calls.stored.ledger import (
     CallPhase,
     step_of,
 )
+from bridge.calls.stored.passages import is_passage, set_apart
 from bridge.calls.stored.requests import StoredRequest, StoredRequests
 from bridge.calls.stored.storage import PRIVATE
 from bridge.entries import PushBody, parse_entry
-from bridge.journal import Kind
+from bridge.journal import CONTENT_BEGINS, Kind, is_bulk
 from bridge.jsontext import write
 from bridge.lifecycle.push import Outbox
 from bridge.lifecycle.states import TRANSITIONS
@@ -235,7 +236,10 @@ class CallJournal:
             public["sealed"] = self._sealer.seal(secret)
         if "session" in secret:
             public["in_session"] = True
-        position = self._writable().write_calls(write(public), may_wait=may_wait)
+        passages: list[bytes] = []
+        if "request" in public:
+            public["request"], passages = set_apart(public["request"])
+        position = self._writable().write_calls(write(public), *passages, may_wait=may_wait) - len(passages)
         if (
             body["phase"] == CallPhase.REPLAYED
             and (ledger := self.ledger)
@@ -298,7 +302,9 @@ class CallJournal:
                 )
                 await self.committed()
                 async for entry in entries_of(self.store, run.task):
-                    if entry.kind in READ_KINDS and entry.body is not None:
+                    # A rehearsal stores no request, and so needs no passage.
+                    is_needed = not is_bulk(entry) or (run.journal is not None and is_passage(entry))
+                    if entry.kind in READ_KINDS and entry.body is not None and is_needed:
                         body = {} if entry.kind in (Kind.INPUT, Kind.EVENT) else parse_entry(entry)
                         opened = body if "status" in body else self.opened(body)
                         history.apply(entry.seq, entry.kind, opened, entry.at)
@@ -321,8 +327,9 @@ class CallJournal:
             StoreError: the journal cannot be read.
         """
         requests = StoredRequests()
-        async for position, body in self.calls(CallPhase.INTENT, CallPhase.HELD):
-            requests.apply(position, body)
+        async for entry in entries_of(self.store, self.run.task):
+            if entry.kind is Kind.CALL and entry.body and not entry.body.startswith(CONTENT_BEGINS):
+                requests.apply(entry.seq, parse_entry(entry))
         return requests
 
     async def spend(self) -> Spend:

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 
 from bridge.calls.identity.keys import Call
 from bridge.entries import parse_entry
-from bridge.journal import CONTENT_BEGINS, Kind
+from bridge.journal import Kind, is_bulk
 from bridge.steps.actions import Progress
 from bridge.steps.kinds.secret import ProcessSecrets, Replayed
 from bridge.steps.kinds.value import READ_KINDS, DrawnValues, Report
@@ -170,7 +170,7 @@ class ValueJournal:
     async def _entries(self, *, has_secrets: bool) -> AsyncIterator[tuple[int, Kind, Json]]:
         """Yields the entries that ``DrawnValues`` reads, without the members of calls that it does not need."""
         async for entry in entries_of(self._journal.store, self._run.task):
-            if entry.kind in READ_KINDS and entry.body and not entry.body.startswith(CONTENT_BEGINS):
+            if entry.kind in READ_KINDS and entry.body and not is_bulk(entry):
                 body = {} if entry.kind is Kind.EVENT and not has_secrets else parse_entry(entry)
                 has_secrets |= "secret" in body
                 if "process" in body:

@@ -19,6 +19,7 @@ from bridge.calls.identity.detector import kind_of_member
 from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.commands import Result
 from bridge.calls.stored.ledger import CallPhase, content_members, content_of, step_of
+from bridge.calls.stored.passages import is_passage
 from bridge.calls.stored.requests import RequestWriter, StoredRequest, StoredRequests
 from bridge.forks.secrets import UNKNOWN, StandIns, random_values
 from bridge.journal import CONTENT_BEGINS, REDACTION, Draft, Entry, Kind, chain, tip_of
@@ -175,6 +176,10 @@ class Redaction:
         bodies = [parse_stored(each.body or b"{}") for each in self._entries]
         streamed, files = _streamed_texts(self._entries, bodies), _Files(self._entries)
         requests, writer, intents = StoredRequests(), RequestWriter(), dict[int, Json]()
+        for entry, body in zip(self._entries, bodies, strict=True):
+            requests.apply(entry.seq, body if entry.kind is Kind.CALL else {})
+            if is_passage(entry):  # its request is written anew, and whole
+                body["text"] = ""
         pieces = {at: [part.pop("text") for part in parts] for at, parts in streamed.items()}
         for entry, body in zip(self._entries, bodies, strict=True):
             if entry.kind is not Kind.CALL:
@@ -184,7 +189,6 @@ class Redaction:
                     self._at(f"the file {row[0]}", is_input=True)
                     files.edit(row, lambda content: edited(content, self._edit))
             elif body.get("phase") != CallPhase.CONTENT:
-                requests.apply(entry.seq, body)
                 intents |= {body["call"]: body} if "target" in body and "key" in body else {}
                 self._call(entry.seq, body, intents.get(body.get("call", 0), {}), requests.get(entry.seq), writer)
         for at, parts in streamed.items():  # after the answers that they may quote

@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 
 import pytest
 
-from bridge.journal import from_line
+from bridge.journal import CONTENT_BEGINS, from_line
 from bridge.workspace.history import chunks_of
 from sidecar.ops.verify import read_export
 from tests.integration.local.conftest import AGENT, Local
@@ -91,7 +91,7 @@ def readable(export):
     """Returns an export with all that is encoded in it, and its streamed texts in one piece."""
     [entries] = read_export(export.encode().splitlines()).journals.values()
     texts = [export, "".join(re.findall(r'delta\\": {\\"content\\": \\"(.*?)\\"', export))]
-    texts += [repr(chunks_of(each.body)) for each in entries if b'"phase":"content"' in each.body]
+    texts += [repr(chunks_of(each.body)) for each in entries if each.body.startswith(CONTENT_BEGINS)]
     for each in re.findall(r"[\w+/]{16,}=*", export):
         with suppress(ValueError, OSError, EOFError):
             texts.append(repr(data := b64decode(each)))
@@ -142,6 +142,13 @@ async def test_a_task_with_a_secret_is_not_exported_unasked(project, text, statu
         done = await commands.command("export", seen.task_id, "--store", project.stage.store_url, *how)
         assert (done.status, text in done.out + done.err) == (status, not status)
         assert ("--include-secrets" in done.err, not done.out) == (bool(status), bool(status))
+
+
+async def test_a_redacted_export_has_no_secret_in_the_passages_of_a_long_prompt(project):
+    talk = '*(f"Sentence {at} of the talk. " * 40 for at in range(40))'
+    await project.exports(f'result = ask("Remember " + word, {talk}, "It is " + word, {talk}, TEXT)')
+    assert project.file.read_text().count("Sentence 39 of") >= 40
+    assert (await project.test()).status == 0
 
 
 async def test_a_redacted_export_passes_with_the_same_agent(project):

@@ -53,3 +53,14 @@ def test_a_secret_that_is_cut_within_a_character_fails_no_call():
 
 def test_a_deeply_nested_answer_fails_no_call():
     assert SecretSearch().finds_in_answer(b'{"a":' * 900 + b'"db_pass=hunter2"' + b"}" * 900, "application/json")
+
+
+def test_a_text_that_was_clean_in_one_run_is_searched_for_the_secrets_of_another():
+    text, later = "Then I typed hunter2x into the form, and the page said that all is well." * 2, SecretSearch()
+    assert SecretSearch().without([text]) == [text]
+    assert "hunter2x" not in str(later.without([text, "db_pass: hunter2x"]))
+
+
+def test_each_run_learns_the_secrets_of_a_text_that_an_earlier_run_has_searched():
+    texts = ["I have put it into the settings, as you have asked me to do.\ndb_pass: hunter2x", "say hunter2x"]
+    assert ["hunter2x" in str(SecretSearch().without(texts)) for _ in range(2)] == [False, False]

@@ -16,7 +16,7 @@ from bridge.calls.identity.keys import CallContext, CallRules, describe, outline
 from bridge.calls.stored.requests import RequestWriter, StoredRequests
 from bridge.incremental import Array
 from bridge.jsontext import parse, write
-from sidecar.base.util.secret_search import SecretSearch
+from sidecar.base.util.secret_search import CLEAN, SecretSearch
 from sidecar.recorder.proxy.http import conversations
 from sidecar.recorder.proxy.http.conversations import Conversations
 
@@ -130,6 +130,7 @@ def test_damaged_and_misleading_requests_are_parsed_as_without_the_cache(monkeyp
 @pytest.mark.parametrize("shape", sorted({*SHAPES} - {"changing_start"}))
 def test_a_late_call_takes_no_more_function_calls_or_stored_text_than_an_early_one(shape):
     def work(turn):
+        CLEAN.clear()  # other tests have had the early turns
         recorder, events = Recorder(ROOM), []
         *earlier, last = ((path, write(body)) for path, body in islice(SHAPES[shape](), turn, turn + 4))
         for each in earlier:
@@ -153,6 +154,15 @@ def test_the_results_for_earlier_requests_are_freed():
             gc.collect()
             counts.append(sum(type(each) is Array for each in gc.get_objects()))
     assert counts[1] <= counts[0]
+
+
+def test_a_run_takes_over_the_request_of_an_ended_run_but_not_of_an_active_one():
+    cache = Conversations(lambda run: run != "ended")
+    first, second = (write(body) for _, body in islice(SHAPES["chat"](), 20, 22))
+    message = cache.parse("ended", first, ROOM)["messages"][0]
+    body = cache.parse("next", second, ROOM)
+    assert (body, body["messages"][0] is message) == (json.loads(second), True)
+    assert cache.parse("beside", second, ROOM)["messages"][0] is not message
 
 
 def test_the_cache_keeps_one_request_of_a_conversation_within_its_size():

@@ -11,7 +11,7 @@ import secrets
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import Final
 
 from msgspec import DecodeError, Raw
@@ -85,13 +85,17 @@ class _Request:
 
 
 class Conversations:
-    """The latest request of each conversation.
+    """The latest request of each conversation. A run takes over that of an ended run which it continues.
+
+    Args:
+        is_active: returns whether a run may still make requests.
 
     Attributes:
         size: an estimate of their memory.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, is_active: Callable[[str], bool] = lambda _: True) -> None:
+        self._is_active = is_active
         self._costs: dict[_Request, int] = {}  # the oldest first
         self.size = 0
 
@@ -100,6 +104,7 @@ class Conversations:
         if not BYTES_MIN <= len(data) <= bytes_max or (found := _MESSAGES.search(data)) is None:
             return None
         known, cost = [each for each in reversed(self._costs) if each.run == run], COPIES * parsing_cost(data)
+        known = known or self._take_over(run, data, found.end())
         old = _predecessor(known, data, found.end()) or _Request(run, {}, _EMPTY)
         if cost > bytes_max - self.size + self._costs.get(old, 0):
             self._note_miss(known)
@@ -120,6 +125,13 @@ class Conversations:
         self._costs[new] = cost
         self.size += cost
         return body
+
+    def _take_over(self, run: str, data: bytes, start: int) -> list[_Request]:
+        for request in islice(reversed(self._costs), PER_RUN_MAX):
+            if request.messages.shared(data, start) > _EDITED_MAX and not self._is_active(request.run):
+                request.run = run
+                return [request]
+        return []
 
     def _note_miss(self, known: list[_Request]) -> None:
         """Evicts only idle conversations. Busy ones that evicted each other would be slower than with no cache."""

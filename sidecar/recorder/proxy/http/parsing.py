@@ -60,7 +60,7 @@ class CallParser:
         self.principals = BoundedDict[str, str](REMEMBERED_MAX)
         self._read_only = BoundedDict[str, set[str]](REMEMBERED_MAX)
         self._listed_live = BoundedDict[str, set[str]](REMEMBERED_MAX)
-        self._conversations, self._is_active = Conversations(), is_active
+        self._conversations, self._is_active = Conversations(is_active), is_active
         self._sweep: asyncio.TimerHandle | None = None
 
     def context(self, url: str = "", server: str = "") -> CallContext:
