@@ -13,7 +13,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from itertools import chain, islice
+from itertools import chain
 from math import isfinite, isinf
 from typing import Any
 
@@ -224,14 +224,28 @@ def _count_values(text: bytes) -> tuple[int, int]:
 def _parse(data: bytes | bytearray | memoryview | str, depth_max: int) -> Any:
     try:
         text = data.encode() if isinstance(data, str) else bytes(data)
+        if len(text) > _COUNTED_BYTES:
+            return _parse_long(text, depth_max)
         value = _parse_exactly(text) if _may_not_fit(text) else orjson.loads(text)
     except (ValueError, RecursionError) as error:
         raise MalformedJson(str(error)) from None
-    # Only a text with that many brackets can be too deep, so most texts skip the walk. Counting the brackets
-    # of a long text would usually take longer than the walk.
-    may_be_deep = len(text) > _COUNTED_BYTES or text.count(b"[") + text.count(b"{") > depth_max
-    if may_be_deep and _deeper_than(value, depth_max):
-        raise MalformedJson(f"nested deeper than {depth_max} levels")
+    if text.count(b"[") + text.count(b"{") > depth_max:  # most texts cannot be too deep, and skip the walk
+        _types_in(value, depth_max)
+    return value
+
+
+def _parse_long(text: bytes, depth_max: int) -> Any:
+    """Searches a text for long numbers only if it has a float, because that search takes longer than the parse."""
+    try:
+        value = orjson.loads(text)
+    except ValueError:
+        if not _may_not_fit(text):
+            raise
+    else:
+        if float not in _types_in(value, depth_max) or not _may_not_fit(text):
+            return value
+        del value
+    _types_in(value := _parse_exactly(text), depth_max)
     return value
 
 
@@ -264,8 +278,14 @@ def _no_constant(name: str) -> Any:
     raise ValueError(f"{name} is not JSON")
 
 
-def _deeper_than(value: Any, depth_max: int) -> bool:
-    return next(islice(levels(value), depth_max, None), None) is not None
+def _types_in(value: Any, depth_max: int) -> set[type]:
+    """Returns the types of a value and of all inside it. Raises ``MalformedJson`` if it is nested too deeply."""
+    found = {type(value)}
+    for depth, (_, types) in enumerate(levels(value), 1):
+        if depth > depth_max:
+            raise MalformedJson(f"nested deeper than {depth_max} levels")
+        found |= types
+    return found
 
 
 def levels(value: Any) -> Iterator[tuple[list[dict[Any, Any]], set[type]]]:

@@ -177,3 +177,16 @@ def test_a_request_may_begin_with_a_byte_order_mark() -> None:
 
 def test_a_long_request_with_few_values_is_parsed() -> None:
     assert parse_request(write({"text": "x" * PIECES_MAX})) == {"text": "x" * PIECES_MAX}
+
+
+@pytest.mark.parametrize("number", ["1", "0.5", str(2**70), "-" + "9" * 400, "0.12345678901234567890123"])
+def test_a_number_is_as_exact_in_a_long_text(number: str) -> None:
+    text = f'["{"x" * 100_000}",{{"deep":[{number}]}}]'.encode()
+    assert write(parse(text)) == text
+
+
+@pytest.mark.parametrize("broken", ["1e999", "NaN", '"\\ud800"', "[" * DEPTH_MAX + "]" * DEPTH_MAX])
+@pytest.mark.parametrize("beside", ["1", str(2**70)])
+def test_a_long_text_is_refused_like_a_short_one(broken: str, beside: str) -> None:
+    with pytest.raises(MalformedJson):
+        parse(f'["{"x" * 100_000}",{beside},{broken}]')
