@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, BinaryIO
 
-from bridge.a2a.task.fold import TaskFold
+from bridge.a2a.task.fold import TaskFold, task_json
 from bridge.a2a.task.journal_fold import refold
 from bridge.consensus.placement import MEMBERS
 from bridge.entries import VotersBody, parse_entry
@@ -217,7 +217,7 @@ def _differences(handoff: Handoff, fold: TaskFold, view: TaskView | None) -> lis
         return ["the task's view row is missing"]
     context = fold.task().get("contextId") if fold.exists else None
     context = context or handoff.dispatched.get("context") or ""
-    expected = row_of(handoff, fold, Caller.of(handoff.dispatched), context, 0)
+    expected = row_of(handoff, fold, Caller.of(handoff.dispatched), context, 0, with_task=False)
     problems = [
         f"the row says {name} {getattr(view, name)!r}, the journal {getattr(expected, name)!r}"
         for name in ("tenant", "principal", "context_id", "state", "task_state", "listed")
@@ -225,7 +225,8 @@ def _differences(handoff: Handoff, fold: TaskFold, view: TaskView | None) -> lis
     ]
     if view.finished is None and handoff.size >= UNLOAD_BYTES:
         return problems
-    return problems + _finished_differences(expected.finished, view.finished)
+    has_task = expected.listed and handoff.terminal is not None  # an earlier release has stored larger ones
+    return problems + _finished_differences(task_json(fold) if has_task else None, view.finished)
 
 
 def _finished_differences(expected: bytes | None, stored: bytes | None) -> list[str]:

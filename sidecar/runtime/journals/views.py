@@ -25,6 +25,8 @@ FINISHED_BYTES_MAX = 64 << 20
 
 A larger one could exceed the limits of peer messages and SQLite, so readers rebuild it from the journal.
 """
+COPIED_BYTES, COPIED_PER_ENTRY = 4 << 20, 4 << 10
+"""Beyond this size, a row repeats a Task only to spare its readers many entries. A few large ones fold quickly."""
 UNLOAD_BYTES = 32 << 10
 """Smaller output always stays in memory (see ``execution.output``).
 
@@ -44,7 +46,8 @@ def row_of(
     status = fold.status if exists else {}
     has_ended = exists and handoff.terminal in TERMINAL
     finished = task_json(fold) if with_task and has_ended and not fold.unloaded else None
-    if finished is not None and len(finished) > FINISHED_BYTES_MAX:
+    bytes_max = min(FINISHED_BYTES_MAX, COPIED_BYTES + COPIED_PER_ENTRY * handoff.tip.seq)
+    if finished is not None and len(finished) > bytes_max:
         finished = None
     return TaskView(
         handoff.task_id,

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from bridge.journal import Fence, Kind, chain, genesis
+from bridge.a2a.task.fold import task_json
+from bridge.a2a.task.journal_fold import refold
+from bridge.journal import Fence, Kind, chain, genesis, tip_of
 from sidecar.ops.verify import Stored, verify
-from tests.unit.ops.journals import AT, FIRST, MemoryReader, draft, killed_and_finished, row
+from tests.unit.ops.journals import AT, FIRST, SECOND, MemoryReader, chunk, draft, killed_and_finished, row, status
 
 TASK, ENTRIES = killed_and_finished()
 STORED = Stored(row(TASK, ENTRIES), MemoryReader((TASK, ENTRIES)).tips[TASK])
@@ -45,3 +48,15 @@ def test_a_superseded_checkpoint_may_lose_its_content_the_newest_may_not() -> No
     at = next(n for n, entry in enumerate(ENTRIES) if entry.kind == Kind.STEP)
     dropped = [*ENTRIES[:at], ENTRIES[at]._replace(body=None), *ENTRIES[at + 1 :]]
     assert "newest checkpoint" in verify(TASK, dropped).problems[0]
+
+
+def test_a_large_task_of_few_entries_is_not_repeated_in_its_row_but_verifies_if_it_is() -> None:
+    drafts = (
+        draft(Kind.EVENT, event=chunk(TASK, "x" * 5_000_000)),
+        draft(Kind.COMPLETED, event=status(TASK, "COMPLETED")),
+    )
+    entries = [*ENTRIES[:-1], *chain(tip_of(TASK, ENTRIES[:-1]), SECOND, AT + 40, drafts)]
+    view, tip = row(TASK, entries), MemoryReader((TASK, entries)).tips[TASK]
+    assert view.finished is None
+    for finished, is_sound in ((None, True), (task_json(refold(entries)), True), (b"{}", False)):
+        assert (not verify(TASK, entries, Stored(replace(view, finished=finished), tip)).problems) == is_sound
