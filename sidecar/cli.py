@@ -7,6 +7,7 @@ Flags come from the option table in ``config``. The commands are implemented in 
 from __future__ import annotations
 
 import argparse
+import gc
 import os
 import signal
 import sys
@@ -324,6 +325,7 @@ def run(config: Config) -> int:
     # until the engine's kill timeout. There is nothing to hand over yet; the server installs its own handlers.
     signal.signal(signal.SIGTERM, _end)
     ready = validate_for_run(config)
+    gc.disable()  # until ``tune_memory``: imports leave little garbage, and the agent waits for them
     from sidecar.main import run as serve  # noqa: PLC0415 - read-only commands skip the server's libraries
 
     return serve(ready) or 0

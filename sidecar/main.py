@@ -145,12 +145,12 @@ log = logging.getLogger(__name__)
 # Untuned, a few large request bodies add 25 MB permanently, which looks like a leak.
 
 
-COLLECT_AFTER = (20_000, 10, 5)
+COLLECT_AFTER = (20_000, 1, 1)
 """The garbage collector's thresholds (see ``gc.set_threshold``).
 
 A streamed event allocates a dozen containers and no cycle. At the default of 700, collection takes a quarter of a
-stream's time. Errors do create cycles, which retain a task's journal: with full collections twenty times rarer, a
-gateway whose hosts keep failing accumulates 30 MB in five minutes.
+stream's time. But each finished task is a cycle of about 350 containers, which has often reached the oldest
+generation. If thousands of those wait for a collection, the few records that outlive them pin their pages.
 """
 
 LARGE_BYTES = 1 << 20
@@ -165,9 +165,9 @@ TRIM_SHARE, CONTENDED_TRIM_SHARE = 0.002, 0.05
 
 def tune_memory() -> None:
     """Configures the collector and malloc. Call it after all imports and before serving."""
-    gc.collect()
     gc.freeze()  # exclude imported objects from future collections
     gc.set_threshold(*COLLECT_AFTER)
+    gc.enable()
     tune_allocator(LARGE_BYTES)
 
 

@@ -6,10 +6,13 @@ import os
 import signal
 import time
 from collections.abc import Callable, Iterator
+from functools import cache
 from itertools import count, islice
 from typing import Any
 
 import httpx
+from a2a.server.tasks import TaskUpdater
+from a2a.types import Part
 
 Requests = Iterator[tuple[str, dict[str, Any]]]
 """The path and body of each call. A prompt grows by two texts of ``TEXT_LENGTH`` characters."""
@@ -18,6 +21,7 @@ TEXT_LENGTH = 1 << 10
 SYSTEM = "You work for a shop. Check each order before you answer.\n" * 200
 SCHEMA = {"type": "object", "properties": {each: {"type": "string", "maxLength": 99} for each in "abcdef"}}
 TOOLS = [{"name": f"tool_{at}", "description": f"Does job {at} of the shop. " * 50} for at in range(20)]
+_web = cache(httpx.AsyncClient)
 
 
 def question(turn: int, unit: str = "euros") -> str:
@@ -119,3 +123,10 @@ async def converse(_: object, url: str, shape: str, calls: int, *, dies: bool = 
         os.kill(os.getpid(), signal.SIGKILL)
     assert replayed == calls * dies
     return took_s
+
+
+async def converse_and_stream(updater: TaskUpdater, url: str, calls: int, tokens: int) -> None:
+    for path, body in islice(chat(), calls):
+        (await _web().post(url + path, json=body)).raise_for_status()
+    for number in range(tokens):
+        await updater.add_artifact([Part(text="word ")], "text", append=bool(number))

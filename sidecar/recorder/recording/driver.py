@@ -6,6 +6,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Self
 
 from bridge.calls.stored.ledger import DIVERGED, STORED_SESSION, WORKSPACE
@@ -52,8 +53,10 @@ class StepDriver:
     """
 
     def __init__(
-        self, env: Environment, journal: CallJournal, history: History, commands: RunCommands, resumes: Resumes
-    ) -> None:
+        self, env: Environment, journal: CallJournal, history: History, commands: RunCommands, resumes: Resumes,
+        forget: Callable[[], object],
+    ) -> None:  # fmt: skip
+        self._forget = forget
         self.resume, self.books = RunResume(env, resumes, journal, history), resumes.books
         self._env, self._journal, self._run, self.commands = env, journal, journal.run, commands
         self.history, self._machine = history, Machine(journal.run.task, history)
@@ -106,6 +109,10 @@ class StepDriver:
         """Returns whether a new request may be that of the agent's next process, which has seen no failure."""
         processes = self._run.processes
         return self._machine.has_failures and (processes.has_died() or await processes.has_lost_worker())
+
+    def forget(self) -> None:
+        """See ``RunSteps.forget``."""
+        self._forget()
 
     def note_output(self) -> None:
         """See ``RunSteps.note_output``."""
@@ -208,6 +215,8 @@ class StepDrivers:
 
     def commands(self, run: Run) -> RunCommands:
         """Returns the commands of a run. An answer of one turn may order a command of the next."""
+        if isinstance(run.steps, StepDriver):
+            return run.steps.commands
         if run.token not in self._commands:
             self._commands[run.token] = RunCommands(self.agent_side)
         self._commands.move_to_end(run.token)
@@ -229,7 +238,8 @@ class StepDrivers:
             history.waive(self._env.config.records)
             self._replaced_ids |= history.replaced_ids.effects
             history.replaced_ids.effects = self._replaced_ids
-            run.steps = StepDriver(self._env, self.journal(run), history, self.commands(run), self.resumes)
+            forget = partial(self._commands.pop, run.token, None)
+            run.steps = StepDriver(self._env, self.journal(run), history, self.commands(run), self.resumes, forget)
         return run.steps
 
     async def of_run(self, run: Run) -> StepDriver:

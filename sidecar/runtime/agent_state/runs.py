@@ -129,6 +129,10 @@ class RunSteps(Protocol):
         """Notes that the run's output is about to be journalled."""
         ...
 
+    def forget(self) -> None:
+        """Drops what is kept for the run's next turn, because none will come."""
+        ...
+
 
 class TurnGuard(Protocol):
     """Decides whether a run may end its turn."""
@@ -731,6 +735,8 @@ class Runs:
             self.lost_at = time.monotonic()
         if run.journal is not None and (run.journal.handoff.cancel or run.journal.handoff.terminal):
             self.closed[run.token] = None
+        if run.steps is not None and (run.journal is None or run.token in self.closed):
+            run.steps.forget()
         if run.journal is not None and self.ended[run.token]:
             self.finished[run.token] = _finished(run)
         if zombie is not None:
