@@ -31,10 +31,12 @@ class StandIns:
 
     Attributes:
         kinds: the kind of each secret.
+        searched: hashes of the JSON members that have been learned. Each prompt repeats the earlier ones.
     """
 
     def __init__(self) -> None:
         self.kinds: dict[bytes, str] = {}
+        self.searched: set[int] = set()
         self._stand_ins: dict[bytes, bytes] = {}
         self._forms: dict[bytes, tuple[bytes, bytes]] = {}  # the secret and the replacement, by each spelling
         self._pattern: re.Pattern[bytes] | None = None

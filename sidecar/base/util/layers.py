@@ -27,7 +27,7 @@ Edit = Callable[[bytes, str], bytes]
 
 BYTES_MAX = 256 << 20
 _DEPTH_MAX = 8
-_STRING = rb'"(?:[^"\\]|\\.)*+"'
+_STRING = rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
 _MEMBER = re.compile(
     rb"(?:(?P<name>%b)\s*:\s*)?(?P<value>%b(?!\s*:)|(?<![\w.+-])\d+(?![\w.]))|%b" % ((_STRING,) * 3)
 )
@@ -54,11 +54,23 @@ def split_like(pieces: Sequence[AnyStr], whole: AnyStr) -> list[AnyStr]:
     return [whole[start:end] for start, end in pairwise(ends)]
 
 
-def edited(data: bytes, edit: Edit, name: str = "", depth: int = _DEPTH_MAX, bytes_max: int = BYTES_MAX) -> bytes:
+def edited(
+    data: bytes, edit: Edit, name: str = "", depth: int = _DEPTH_MAX, bytes_max: int = BYTES_MAX,
+    unchanged: set[int] | None = None,
+) -> bytes:  # fmt: skip
     """Returns data in which ``edit`` has changed each text, however it is wrapped.
 
-    Compressed data is opened up to ``bytes_max``, which the parts inside it share by their sizes.
+    Compressed data is opened up to ``bytes_max``, which the parts inside it share by their sizes. ``unchanged``
+    has the hashes of JSON members that earlier calls have left alone. Those are skipped, and more are added.
     """
+    skipped = set() if unchanged is None else unchanged
+
+    def member(found: re.Match[bytes]) -> bytes:
+        if (key := hash(old := found[0])) in skipped:
+            return old
+        if (new := _member(found, inner)) == old and unchanged is not None:
+            unchanged.add(key)
+        return new
 
     def inner(content: bytes, name: str = "") -> bytes:
         return edited(content, edit, name, depth - 1, bytes_max * len(content) // max(len(data), len(content), 1))
@@ -72,7 +84,7 @@ def edited(data: bytes, edit: Edit, name: str = "", depth: int = _DEPTH_MAX, byt
         with suppress(zipfile.BadZipFile, zlib.error, EOFError, NotImplementedError, RuntimeError, ValueError):
             return _zip(data, lambda part, share: edited(part, edit, "", depth - 1, share), bytes_max)
     if data.lstrip()[:1] in (b"{", b"[") and parsed(data) is not None:
-        return _MEMBER.sub(lambda found: _member(found, inner), data)
+        return _MEMBER.sub(member, data)
     return _BASE64.sub(lambda found: _base64(found[0], inner), edit(data, name))
 
 

@@ -83,7 +83,8 @@ class Redaction:
         self._unexcerpted: dict[bytes, bytes] = {}
         self._excerpts = 0
         self._keys: dict[str, str] = {}
-        self._learned: set[int] = set()
+        self._unchanged: set[int] = set()  # see ``edited``; it holds until ``_digests`` grows
+        self._plain: set[int] = set()  # hashes of the values of requests that neither have nor hide a secret
 
     def learn(self) -> None:
         """Adds the journal's secrets to the others."""
@@ -111,8 +112,7 @@ class Redaction:
         if self._is_learning:
             if kind:
                 self._secrets.add(text, kind)
-            elif (known := hash(text)) not in self._learned:  # each prompt repeats the earlier ones
-                self._learned.add(known)
+            else:
                 self._secrets.learn(text)
             return text
         if kind and text in self._secrets.kinds:
@@ -134,11 +134,16 @@ class Redaction:
 
     def _note_digests(self, old: bytes, new: bytes) -> None:
         """Lets the digests of a text follow it where the text itself is not stored, as in SQL's parameters."""
-        for end in (b"", b"\n") if old != new else ():
+        if old == new:
+            return
+        count = len(self._digests)
+        for end in (b"", b"\n"):
             self._digests[sha256(old + end).hexdigest().encode()] = sha256(new + end).hexdigest().encode()
-        if old != new:
-            before, after = (keys.leaf_digest(each.decode(errors="replace")).encode() for each in (old, new))
-            self._digests[before] = after
+        before, after = (keys.leaf_digest(each.decode(errors="replace")).encode() for each in (old, new))
+        self._digests[before] = after
+        if len(self._digests) > count:
+            self._unchanged.clear()
+            self._plain.clear()
 
     def _note_excerpts(self) -> None:
         """Notes the digests of the stretches around the secrets so far, which an agent may have cut out."""
@@ -156,7 +161,8 @@ class Redaction:
                         self._note_digests(old[cuts[at] : end], new[cuts[at] : end])
 
     def _text(self, text: str, name: str = "") -> str:
-        return as_text(edited(as_bytes(text), self._edit, name))
+        unchanged = self._secrets.searched if self._is_learning else self._unchanged
+        return as_text(edited(as_bytes(text), self._edit, name, unchanged=unchanged))
 
     def _value(self, value: Any, name: str = "") -> Any:
         if isinstance(value, dict):
@@ -361,7 +367,8 @@ class Redaction:
         if value is ...:
             self._note_excerpts()
             return self._digests.get(outline.encode(), outline.encode()).decode()
-        if not _hides(value) and self._value(value) == value:
+        if (key := hash(write(value))) in self._plain or (not _hides(value) and self._value(value) == value):
+            self._plain.add(key)
             return outline
         return self._refilled(outline, value) or keys.ANY
 

@@ -88,3 +88,13 @@ def test_files_with_a_byte_order_mark_are_read_like_others(tmp_path):
     assert isinstance(tls.blocking_client_context(files), ssl.SSLContext)
     add_key(tokens := saved("tokens", b"# callers"), "ann")
     assert text_files.read(tokens).startswith(b"# callers\nann sha256:")
+
+
+def test_a_member_that_was_left_alone_is_not_searched_again_but_a_changed_one_is():
+    def noting(text, name):
+        seen.append(text)
+        return edit(text, name)
+
+    seen, unchanged, data = [], set(), b'{"a":"plain","b":"hunter2"}'
+    assert [edited(data, noting, unchanged=unchanged) for _ in range(2)] == [edit(data)] * 2
+    assert seen == [b"plain", b"hunter2", b"hunter2"]
