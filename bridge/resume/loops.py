@@ -6,6 +6,7 @@ stages, sub-agents, and side calls such as a title, which are loops of one call.
 
 A model call's intent has the member ``checkpoint`` if its request is stored exactly: ``clear``, or ``sealed`` if
 secrets were left out of ``request``. The encrypted member ``exact`` then has the text, as a delta and a digest.
+In a run's first such delta, position -1 is the redacted text of the same intent, which tasks share as passages.
 It is ``other`` for a call that is no part of a conversation. A turn with a call whose checkpoint is ``missing``
 has no loops. ``signed`` and ``spliced`` are as in ``ModelCall``.
 
@@ -35,6 +36,7 @@ from bridge.resume.transcript import Reply, Transcript
 from bridge.step_kinds import StepKind
 
 CLEAR, SEALED, MISSING, OTHER = "clear", "sealed", "missing", "other"
+_REDACTED_AT: Final = -1
 _WORD: Final = re.compile(r"\b[^\W\d_]+\b")
 
 
@@ -42,16 +44,20 @@ class CheckpointWriter:
     """Makes the members that store the model requests of one run exactly."""
 
     def __init__(self) -> None:
-        self._deltas = DeltaWriter()
+        self._deltas, self._is_first = DeltaWriter(), True
 
     def members(self, position: int, stored: Json, redacted: Text | None, content: bytes) -> Json:
         """Returns them for the intent at a position, whose member ``request`` has a redacted text."""
         if "body" not in stored:
             return {"checkpoint": MISSING}
-        if REDACTED not in str(redacted):
+        if redacted is None or REDACTED not in str(redacted):
             return {"checkpoint": CLEAR}
         text = Text.of(content.decode(errors="replace"))
-        return {"checkpoint": SEALED, "exact": [self._deltas.encode(position, text, len(content)), text.digest]}
+        if self._is_first:
+            self._deltas.encode(_REDACTED_AT, redacted, redacted.offsets[-1])
+        delta, self._is_first = self._deltas.encode(position, text, len(content)), False
+        self._deltas.forget(_REDACTED_AT)
+        return {"checkpoint": SEALED, "exact": [delta, text.digest]}
 
 
 @dataclass(eq=False)
@@ -142,6 +148,7 @@ class TaskLoops:
     _requests: StoredRequests = field(default_factory=StoredRequests)
     _exact: dict[int, Delta] = field(default_factory=dict)
     _digests: dict[int, str] = field(default_factory=dict)
+    _unread: list[int] = field(default_factory=list)  # the intents that ``_fill_in`` has not seen
     _turns_without: set[int] = field(default_factory=set)  # that have a call without a checkpoint
     _redacted_turns: set[int] = field(default_factory=set)  # that have a call of release 0.6.0
     _loops: list[Loop] | None = None
@@ -191,6 +198,7 @@ class TaskLoops:
         self._calls.pop(intent.replaces, None)
         if intent.exact is not None:
             self._exact[position], self._digests[position] = intent.exact
+            self._unread.append(position)
         is_redacted, request = not intent.checkpoint and intent.kind is StepKind.MODEL, intent.request or {}
         if intent.checkpoint == CLEAR or intent.exact is not None:
             self._add_call(position, intent, request["line"])
@@ -218,10 +226,21 @@ class TaskLoops:
         stored = self._requests.get(call.asked_at)
         text = "" if stored is None else stored.text
         if call.asked_at in self._exact:
+            while self._unread:
+                self._fill_in(self._unread.pop())
             with suppress(LookupError):
                 text = text_at(call.asked_at, self._exact)
             text = text if Text.of(text).digest == self._digests[call.asked_at] else ""
         return Transcript.of(call.line, decoded(text.encode()))
+
+    def _fill_in(self, position: int) -> None:
+        """Replaces an exact delta's references to its redacted text."""
+        delta = [*self._exact[position]]
+        places = [at for at, part in enumerate(delta) if isinstance(part, list) and part[0] == _REDACTED_AT]
+        if places and (stored := self._requests.get(position)) is not None:
+            for at in places:
+                delta[at] = stored.text[delta[at][1] : delta[at][2]]
+            self._exact[position] = delta
 
     @property
     def loops(self) -> list[Loop]:

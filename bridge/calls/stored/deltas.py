@@ -108,6 +108,10 @@ class DeltaWriter:
         )
         return delta
 
+    def forget(self, position: int) -> None:
+        """Keeps later deltas from referring to a text."""
+        self._known.pop(position, None)
+
     def _shared(self, text: Text) -> Iterator[tuple[int, int, int, int]]:
         """Yields the spans of the most similar known text that lie in equal blocks, and how far each has moved."""
         wanted = {*text.digests}

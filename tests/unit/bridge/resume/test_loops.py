@@ -90,3 +90,16 @@ def test_a_request_with_a_secret_is_kept_exactly():
     assert journal.loops.loops[0].checkpoint.body == sent
     assert writer.members(5, {"body": []}, Text.of("plain"), b"plain") == {"checkpoint": "clear"}
     assert writer.members(7, {"omitted": "large"}, None, b"") == {"checkpoint": "missing"}
+
+
+def test_an_exact_request_stores_only_what_its_redacted_text_and_the_earlier_requests_lack():
+    journal, writer = Journal(), CheckpointWriter()
+    items = [user(f"Sentence {at} of the talk. " * 40) for at in range(100)]
+    for answer in (called("pay"), said("paid")):
+        sent, stored = (body(*items[:50], user(f"the pin is {pin}"), *items[50:]) for pin in (1234, "[redacted]"))
+        position = len(journal.steps) + 1
+        members = writer.members(position, {"body": []}, Text.of(json.dumps(stored)), json.dumps(sent).encode())
+        assert len(json.dumps(members)) < 2000
+        journal.ask(stored, answer, **members)
+        items += [answer, user("go on")]
+        assert journal.loops.loops[-1].checkpoint.body == sent
