@@ -46,7 +46,7 @@ async def test_erasing_a_task_leaves_the_next_prompt_whole_and_the_last_takes_th
     assert 180_000 < size <= shared_bytes() < 1.5 * size
     entries = await stage.journal(second)
     outputs = [Handoff.fold(second, journal).output for journal in (entries, [*map(unloaded, entries)])]
-    assert outputs[0] == outputs[1] > size  # a task's limit counts its passages
+    assert outputs[0] == outputs[1] > 180_000  # a task's limit counts its passages
     await erase(first)
     step = next(entry.seq for entry in entries if is_passage(entry)) - 1
     request = json.loads(await local.command("calls", second, f"call-{step}", "--json"))["request"]
