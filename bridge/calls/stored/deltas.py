@@ -108,6 +108,10 @@ class DeltaWriter:
         )
         return delta
 
+    def forget(self, position: int) -> None:
+        """Keeps later deltas from referring to a text."""
+        self._known.pop(position, None)
+
     def _shared(self, text: Text) -> Iterator[tuple[int, int, int, int]]:
         """Yields the spans of the most similar known text that lie in equal blocks, and how far each has moved."""
         wanted = {*text.digests}
@@ -162,7 +166,7 @@ def text_at(position: int, deltas: Mapping[int, Delta]) -> str:
     """Returns the text that was stored at a position.
 
     Raises:
-        LookupError: a delta that it needs is missing, or refers to no earlier one.
+        LookupError: a delta that it needs is missing, lacks a passage, or refers to no earlier one.
     """
     parts: list[str] = []
     wanted: list[str | tuple[int, int, float]] = [(position, 0, float("inf"))]
@@ -174,6 +178,8 @@ def text_at(position: int, deltas: Mapping[int, Delta]) -> str:
         found: list[str | tuple[int, int, float]] = []
         offset = 0
         for each in deltas[at]:
+            if each is None:
+                raise LookupError(at)
             size = len(each) if isinstance(each, str) else each[2] - each[1]
             low, high = max(start - offset, 0), int(min(end - offset, size))
             offset += size
