@@ -77,6 +77,12 @@ _HANDOFF_PREFIX = re.compile(r"[0-9a-f]{8,64}")
 _LISTS = "`dhp-sidecar tasks` lists the task ids"
 
 
+async def stored_public_id(store: StoreInspector, journal: str) -> str:
+    """Returns the id by which clients know a journal's task, even an erased one."""
+    erased = await store.erased_entries(journal)
+    return public_in(journal, erased) if erased else await public_of(store, journal)
+
+
 class JournalReader:
     """Blocking, read-only access to a store's journals. ``runner`` runs the store's coroutines."""
 
@@ -139,8 +145,7 @@ class JournalReader:
 
     def public_of(self, journal: str) -> str:
         """Returns the id by which clients know a journal's task."""
-        erased = self._runner.run(self._reads.erased_entries(journal))
-        return public_in(journal, erased) if erased else self._runner.run(public_of(self._reads, journal))
+        return self._runner.run(stored_public_id(self._reads, journal))
 
     @cached_property
     def _names(self) -> dict[str, str]:

@@ -43,11 +43,11 @@ from sidecar.ops.inspect import (
     read_verified,
     refusal_notice,
     resolve,
+    stored_public_id,
 )
 from sidecar.ops.verify import Verdict, fold_valid_prefix, verify
 from sidecar.ops.web.deps import ClusterAccess
 from sidecar.ops.web.index import Row
-from sidecar.runtime.agent_state.task_ids import public_of
 
 T = TypeVar("T")
 
@@ -314,7 +314,9 @@ class TaskRecords:
     async def relatives(self, record: TaskRecord) -> list[tuple[str, str, str]]:
         """Returns ``TaskRecord.relatives`` with public ids."""
         links = await asyncio.to_thread(lambda: record.relatives)
-        return [(heading, task and await public_of(self._store, task), text) for heading, task, text in links]
+        return [
+            (heading, task and await stored_public_id(self._store, task), text) for heading, task, text in links
+        ]
 
     async def refusal(self, record: TaskRecord) -> str:
         """Returns the notice of a refused effect that may be a task's, or ""."""

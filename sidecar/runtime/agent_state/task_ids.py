@@ -124,9 +124,10 @@ async def journal_of(store: TaskCatalog, task: str) -> str:
 
 async def journals_of(store: TaskCatalog, task: str) -> list[str]:
     """Returns every journal of a public id, oldest first: also those of messages to the ended task."""
-    rows = await store.keys(id_key(task))
-    first = named.task_id if (named := _named(rows, task)) else journal_id(task)
-    found = [first]
+    if (named := _named(await store.keys(id_key(task)), task)) is not None:
+        found = [named.task_id]
+    else:  # a client has chosen the id, or it is the journal's own
+        found = [task if await store.handoff_row(journal_id(task)) is None else journal_id(task)]
     while await store.handoff_row(later := journal_id(task, len(found))) is not None:
         found.append(later)
     return found
