@@ -112,8 +112,8 @@ class Shop(Local):
 
     async def open(self, text, context="c", **ids):
         """Sends a message, and returns the id of its task at once."""
-        params = message(text, contextId=context, **ids) | {"configuration": {"returnImmediately": True}}
-        return (await self.stage.rpc(self.sidecar, "SendMessage", params))["task"]["id"]
+        seen = self.stage.stream(self.sidecar, "SendStreamingMessage", message(text, contextId=context, **ids))
+        return await wait_for(lambda: seen.task_id, what="the application, which only streams, names the task")
 
     async def answer(self, task, *, after=""):
         """Waits for the end of a task's turn, and returns the Task. A review fails the test."""
