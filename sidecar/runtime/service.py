@@ -200,7 +200,7 @@ class RuntimeTaskService:
 
     async def cancel(self, task_id: str, caller: Caller, params: Json, headers: Mapping[str, str]) -> bytes:
         """Cancels the task and returns its final Task."""
-        view = await self._queries.visible(task_id, caller)
+        view = await self._queries.visible(task_id, caller, or_silent=True)  # as a child in a blocking call is
         if view.task_state in TERMINAL_STATES:
             raise _not_cancelable(task_id, view.task_state)
         await self._in_reach(task_id)

@@ -194,11 +194,7 @@ class Program(RuleBasedStateMachine):
         if binding != "JSONRPC" and place in (("id",), ("taskId",)) and not re.fullmatch("[a-z1]+", str(value)):
             return  # it stands in the path, which would be another one
         params = replaced(params, place, value)
-        if operation == "SendMessage" and is_guessed_at(params):
-            # The agent is not asked: the task that it may make would stand in all its later lists.
-            answer = self.sides[1].ask(binding, operation, params)
-            assert answer[-1] in ("INVALID_PARAMS", "INVALID_REQUEST"), answer
-        else:
+        if not (operation == "SendMessage" and is_guessed_at(params)):  # its task would have no journal
             self.ask(binding, operation, params, frames_max=1)
 
     def proper(self, task: str) -> list[tuple[str, Json]]:

@@ -88,13 +88,14 @@ class Arrival:
         scope, caller = self.at_agent, call.caller
         path, query = scope.get("raw_path") or quote(scope["path"]).encode(), scope["query_string"]
         target = (path + b"?" + query if query else path).decode("latin-1")
+        own = own_headers(scope)
+        if version := _version_in_query(scope):  # A2A allows it there, and the SDK reads only the header
+            own.setdefault("a2a-version", version)
         return replace(
             call,
             caller=replace(caller, tenant=tenant_at(caller.tenant, self.place)) if self.place else caller,
             headers={**call.headers, ROUTE: str(route)},
-            request=ClientRequest(scope["method"], target, own_headers(scope), body)
-            if scope["method"] != "HEAD"
-            else None,
+            request=ClientRequest(scope["method"], target, own, body) if scope["method"] != "HEAD" else None,
             pass_on=partial(self.proxy, body) if self.may_proxy(route.binding, route.version) else None,
         )
 

@@ -12,7 +12,7 @@ from contextlib import aclosing, suppress
 from dataclasses import replace
 
 from bridge.a2a.auth.access import Answer, TaskAccess, tasks_in
-from bridge.a2a.protocol.dialect import AUTH_REQUIRED, CANCELED, ENDS_STREAM, state_of
+from bridge.a2a.protocol.dialect import AUTH_REQUIRED, CANCELED, ENDS_STREAM, SUBMITTED, state_of
 from bridge.a2a.protocol.extension import URI
 from bridge.a2a.protocol.faults import ERRORS, A2AFault
 from bridge.a2a.protocol.params import PAGE_SIZE_MAX
@@ -38,7 +38,7 @@ from sidecar.runtime.requests.listing import note_listed
 from sidecar.runtime.requests.reads import RequestStore, TaskQueries
 
 CATCH_UP_S = 1.5
-"""How long a read that shows the end of a turn waits for the journal to have it. A poll may take a second."""
+"""How long a read waits for the journal to have the start or the end of a turn. A poll may take a second."""
 
 _INVALID = {ERRORS[name].jsonrpc for name in ("InvalidRequest", "InvalidParams", "VersionNotSupported")}
 _NO_RESPONSE = RunEnd(EndKind.BROKEN)
@@ -65,11 +65,13 @@ class Forwarder:
             return False
         shown = state_of({"task": answer})
         seq, text, state = await self._queries.snapshot(task, caller, history_length=0)
-        if shown in ENDS_STREAM and shown != state and run.state is State.RUNNING and state != AUTH_REQUIRED:
+        is_ahead = shown != state and (shown in ENDS_STREAM or state == SUBMITTED)
+        if is_ahead and run.state is State.RUNNING and state != AUTH_REQUIRED:
             with suppress(TimeoutError):
                 async with asyncio.timeout(CATCH_UP_S), aclosing(self._hub.tail(task, seq)) as tail:
                     async for _ in tail:
-                        pass
+                        if shown not in ENDS_STREAM:
+                            break
             _, text, state = await self._queries.snapshot(task, caller, history_length=0)
         agrees = state in (shown, AUTH_REQUIRED) or {shown, state}.isdisjoint(ENDS_STREAM)
         has_notices = URI.encode() in text

@@ -203,8 +203,8 @@ class TaskQueries:
         listed_tasks = [task for at in range(len(sizes)) if (task := tasks[at]) is newest[task["id"]]]
         return ListPage(listed_tasks, total - len(sizes) + len(listed_tasks), next_after)
 
-    async def visible(self, task: str, caller: Caller) -> TaskView:
-        """Returns the view row of a task that this caller may see.
+    async def visible(self, task: str, caller: Caller, *, or_silent: bool = False) -> TaskView:
+        """Returns the view row of a task that this caller may see; with ``or_silent``, also before its events.
 
         Raises:
             A2AFault: the task does not exist or belongs to another caller.
@@ -219,7 +219,7 @@ class TaskQueries:
             if fold.exists:
                 context = parse(task_json(fold)).get("contextId", "")
                 return replace(view, context_id=context, task_state=fold.state, listed=True)
-        if not view.listed:
+        if not (view.listed or (or_silent and view.state not in FINAL)):
             raise not_found(task)
         return view
 

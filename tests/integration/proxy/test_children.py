@@ -109,7 +109,7 @@ async def working_child(world, run, route, **options):
         lambda: call.done() or (logged(world, route, text) and (events or options.get("mode") == "blocking"))
     )
     assert not call.done(), call.result()
-    if route == "sidecar":
+    if route == "sidecar" and options.get("mode") != "blocking":
         await wait_for(lambda: is_followed(world, text))
     return text, call
 

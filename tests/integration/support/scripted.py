@@ -68,9 +68,10 @@ def stream(*events: Json, pause_s: float = 0, end: bool = True) -> Script:
     """
 
     async def at_once(exchange: Exchange) -> None:
-        shown = events[:1] if b'"returnImmediately"' in exchange.body else events
+        waits = b'"returnImmediately"' not in exchange.body
+        shown = events if waits else events[:1]
         await asyncio.sleep(pause_s * (len(shown) - 1))
-        if not end and shown is events:
+        if waits and not end:
             await asyncio.Event().wait()
         await exchange.answer(exchange.frame(folded(shown)))
 
