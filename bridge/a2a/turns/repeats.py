@@ -22,6 +22,7 @@ from bridge.calls.stored.passages import is_passage
 from bridge.errors import FormatNewer
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import Json, parse_stored
+from bridge.lifecycle.chosen_ids import public_id
 from bridge.lifecycle.coverage import NOT_SEEN
 from bridge.review import DONE
 
@@ -131,6 +132,11 @@ class TaskRecord:
     _may_open_context: bool = False
 
     @property
+    def public(self) -> str:
+        """The task id that clients know."""
+        return str(self.bound.get("public") or public_id(self.task_id))
+
+    @property
     def is_hooked(self) -> bool:
         """Whether the hook has watched its last run."""
         return "hooked" in self.bound
@@ -237,7 +243,7 @@ def replay_obstacle(
     """
     for task in tasks:
         if obstacle := _obstacle(task, repeatable, late_ms, needs_hook=needs_hook):
-            return f"task {task.task_id} {obstacle}"
+            return f"task {task.public} {obstacle}"
     return ""
 
 
@@ -271,9 +277,7 @@ def secret_obstacle(
     """Returns why some tasks must not get their secrets again, given the work that came after them, or ""."""
     task = next((each for each in tasks if each.has_secrets), None)
     if task is not None and any(unchecked_uses(each, repeatable) for each in later):
-        return (
-            f"task {task.task_id} has drawn a secret, which a later turn may have used where nothing is recorded"
-        )
+        return f"task {task.public} has drawn a secret, which a later turn may have used where nothing is recorded"
     return ""
 
 
@@ -283,7 +287,7 @@ def load_obstacle(tasks: Sequence[TaskRecord], loaded: Mapping[str, int]) -> str
         tables = task.updated - task.calls.books
         has_changed = (loaded[name] != task.loaded.get(name) for name in task.calls.affected & loaded.keys())
         if not tables.isdisjoint(loaded) or any(has_changed):
-            return f"task {task.task_id} has changed data that the agent loads when it starts"
+            return f"task {task.public} has changed data that the agent loads when it starts"
     return ""
 
 
@@ -291,12 +295,12 @@ def memory_obstacle(tasks: Sequence[TaskRecord]) -> str:
     """Returns why a conversation's tasks, run in order, would not give the memory that they gave before, or ""."""
     for task in tasks:
         if task.is_fork:
-            return f"task {task.task_id} is a fork"
+            return f"task {task.public} is a fork"
         if "forgotten" in task.bound or task.bound.get("restored", {}).get("mode") == "transcript":
-            return f"task {task.task_id} ran without the turns before it"
+            return f"task {task.public} ran without the turns before it"
     for task, later in pairwise(tasks):
         if task.last_message_ms > later.began_ms:
-            return f"the turns of tasks {task.task_id} and {later.task_id} alternate"
+            return f"the turns of tasks {task.public} and {later.public} alternate"
     return ""
 
 

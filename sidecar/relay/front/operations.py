@@ -31,6 +31,7 @@ from bridge.a2a.protocol.faults import A2AFault, MayContinue
 from bridge.a2a.protocol.routes import own_tenant
 from bridge.a2a.task.current_owner import NO_HOLDER, Holder
 from bridge.a2a.task.fold import with_history
+from sidecar.base.errors import SidecarError
 from sidecar.base.exchange import ClientRequest, Relayed, ResponseTap
 from sidecar.base.ports import TaskOperations, TaskService
 from sidecar.base.records import AcceptedMessage, Caller, Frame, Json, ListQuery, SendCall, Use
@@ -494,6 +495,9 @@ class Operations:
                 return journal, await operation(journal, caller)
             except A2AFault as fault:
                 raise fault.about(journal, task_id) from None
+            except SidecarError as error:
+                error.message = error.message.replace(journal, task_id)
+                raise
 
         journal = await self._tasks.locate(task_id, call.caller) or task_id
         try:

@@ -392,7 +392,7 @@ class ConversationRestorer:
         if replayed.obstacle:
             relay.note_forgotten(earlier.lost, replayed.obstacle)
         elif self._mode == AUTO:  # only then is it known which tasks the process has had
-            later = next((task.task_id for task in conversation.later if not self._holds(task)), "")
+            later = next((task.public for task in conversation.later if not self._holds(task)), "")
             if later or not (turns or self._were_rehearsed(conversation.tasks)):
                 relay.note_forgotten(earlier.lost, later and f"task {later} began after it")
 
@@ -541,7 +541,7 @@ class ConversationRestorer:
             prepare = partial(self._prepare_rehearsal, ids.public_context, previous, is_first=task is first)
             failure = await self._give_files(task)
             if failure := failure or await rehearsal.play(turns, ids, prepare, task.opened_context):
-                return played, f"task {task.task_id}: {failure}"
+                return played, f"task {task.public}: {failure}"
             process.history.served.add(task.task_id)
             if process.id and not self._journal.handoff.has_own_context:
                 agent_task = self._agent.run_ids[turns.public] = ids.others.get(turns.public, "")
