@@ -217,6 +217,8 @@ class Redaction:
         for mark in body.get("effects") or ():
             mark.pop("because", None)  # it may quote a part of a secret
         for name, value in body.items():
+            if entry.kind is Kind.DISPATCHED and name == "request":
+                continue  # encrypted
             if isinstance(value, list):
                 value[:] = self._value(value, name)
             elif isinstance(value, dict) and name != "key":
