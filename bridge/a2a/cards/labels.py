@@ -40,7 +40,7 @@ def normalise(card: Json, base: str) -> Json:
     """Returns the card with standard labels and absolute URLs; the same object if it has them already.
 
     If that leaves no interface of a known binding and version, HTTP addresses are labelled JSON-RPC, and a card
-    without any address gets ``base``. Only the endpoint's answers can confirm such a guess.
+    without any address gets ``base``.
 
     Args:
         card: as the agent wrote it; not changed.
@@ -66,10 +66,10 @@ def is_doubtful(card: Json, normalised: Json) -> bool:
     return claims_newer or interfaces(card) != offered
 
 
-def add_interface(card: Json, working: Interface, *, preferred: bool) -> Json:
+def add_interface(card: Json, working: Interface) -> Json:
     """Adds to a normalised card an interface that the agent supports but does not declare.
 
-    The card is not changed. With ``preferred``, the interface also becomes the binding of the card's ``url``,
+    The card is not changed. The interface also becomes the binding of the card's ``url``,
     which 0.3 clients use without looking further.
     """
     declared = interfaces(card)
@@ -80,7 +80,7 @@ def add_interface(card: Json, working: Interface, *, preferred: bool) -> Json:
     added = [each.to_json() for each in (*declared, working) if each not in present]
     found = {**card, "supportedInterfaces": [*listed, *added]}
     transport = card.get("preferredTransport") or JSONRPC
-    if preferred and card.get("url") == working.url and transport != working.binding:
+    if card.get("url") == working.url and transport != working.binding:
         others = [*objects_in(card.get("additionalInterfaces")), {"url": working.url, "transport": transport}]
         found |= {"preferredTransport": working.binding, "additionalInterfaces": others}
     return without_members(found, "signatures")

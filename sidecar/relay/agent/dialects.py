@@ -119,10 +119,8 @@ async def run_decoder(meaning: Callable[[Source], Target], params: Source, size:
 
 
 def path_of(template: str, params: Json) -> str:
-    """Returns an operation's HTTP+JSON path, with the page token if there is one."""
-    path = template.format_map({name: quote(str(params.get(name)), safe="") for name in ("id", "taskId")})
-    paged = "{taskId}" in template and "pageToken" in params
-    return f"{path}?pageToken={quote(params['pageToken'], safe='')}" if paged else path
+    """Returns an operation's HTTP+JSON path."""
+    return template.format_map({name: quote(str(params.get(name)), safe="") for name in ("id", "taskId")})
 
 
 class JsonRpc(WireFormat):
@@ -163,13 +161,11 @@ class HttpJson(WireFormat):
     """HTTP+JSON of A2A 1.0 (§11)."""
 
     def request(self, operation: str, params: Json, style: RpcStyle = STANDARD) -> Request:  # noqa: ARG002
-        """Encodes the operation's path, below the tenant's. GET and DELETE carry all parameters in the URL."""
+        """Encodes the operation's path, below the tenant's. A GET has no body."""
         row = OPERATIONS[operation]
         tenant = f"/{quote(params['tenant'], safe='')}" if params.get("tenant") else ""
         path = path_of(row.path, params)
-        return Request(
-            row.verbs, tenant + path, None if {"GET", "DELETE"} & {*row.verbs} else write(_standard(params))
-        )
+        return Request(row.verbs, tenant + path, None if "GET" in row.verbs else write(_standard(params)))
 
     def answer(self, operation: str, value: Any) -> Json | RunEnd:
         """Decodes the body, which must be a JSON object. It may hold an error in place of a Task or Message."""

@@ -35,7 +35,6 @@ class Endpoint:
 
     Attributes:
         found: as given.
-        declared: the card with standard labels.
         card: the card for the rest of the sidecar: also with the operator's interface, and its source.
         view: the interface in use.
         accepted: the bindings and versions that the card lacks, and in which the agent has taken a message.
@@ -47,7 +46,7 @@ class Endpoint:
     def __init__(self, http: AgentHttpClient, found: FoundCard) -> None:
         self._http, self.found = http, found
         self._base = http.address.origin + base_path(found.source.path)
-        self.declared = normalise(found.card, self._base)
+        self._declared = normalise(found.card, self._base)
         self.accepted: set[tuple[str, str]] = set()
         settings = http.settings
         allowed = [
@@ -58,9 +57,9 @@ class Endpoint:
         self._forced = self._forced_interface(allowed)
         self.card = self._card()
         self.view = read_card(self.card, allowed)
-        self._is_doubtful = self._forced is None and is_doubtful(found.card, self.declared)
-        self._dialects = {each.dialect for each in interfaces(self.declared)}
-        http.redirects.reset(each.url for each in interfaces(self.declared))
+        self._is_doubtful = self._forced is None and is_doubtful(found.card, self._declared)
+        self._dialects = {each.dialect for each in interfaces(self._declared)}
+        http.redirects.reset(each.url for each in interfaces(self._declared))
         if settings.endpoint and self.view.interface.binding == GRPC:
             self.view = replace(self.view, interface=self.view.interface._replace(url=settings.endpoint))
         elif settings.endpoint:
@@ -75,13 +74,13 @@ class Endpoint:
         """
         if (found.card, found.source) == (self.found.card, self.found.source):
             return True
-        new, old = normalise(found.card, self._base), self.declared
+        new, old = normalise(found.card, self._base), self._declared
         if found.source.path != self.found.source.path or interfaces(new) != interfaces(old):
             return False
         if new.get("capabilities") != old.get("capabilities"):
             return False
         check_servable(new)
-        self.found, self.declared = found, new
+        self.found, self._declared = found, new
         self.card = self._card()
         return True
 
@@ -108,7 +107,7 @@ class Endpoint:
 
     def _forced_interface(self, allowed: list[tuple[str, str]]) -> Interface | None:
         """Returns the interface that the operator's options ask for, if the card has none such."""
-        offered, binding = interfaces(self.declared), self._http.settings.binding
+        offered, binding = interfaces(self._declared), self._http.settings.binding
         if len(allowed) == len(SUPPORTED_INTERFACES) or any(each.dialect in allowed for each in offered):
             return None
         ranked = sorted(offered, key=lambda each: (each.binding != binding, each.binding == GRPC))
@@ -120,6 +119,6 @@ class Endpoint:
 
     def _card(self) -> Json:
         if self._forced is None:
-            return attach(self.declared, self.found.source)
-        card = add_interface(self.declared, self._forced, preferred=True)
+            return attach(self._declared, self.found.source)
+        card = add_interface(self._declared, self._forced)
         return attach(card, replace(self.found.source, speaks=(self._forced.dialect,)))

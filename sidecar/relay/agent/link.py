@@ -7,7 +7,6 @@ the agent streams or which binding and HTTP library are used.
 from __future__ import annotations
 
 import asyncio
-import logging
 import re
 import time
 import uuid
@@ -50,8 +49,6 @@ from sidecar.relay.agent.http_binding import HttpBinding
 from sidecar.relay.agent.passthrough import ProxiedResponse, forward
 from sidecar.relay.agent.poll import PendingCall, PollRun
 from sidecar.relay.agent.responses import FAULTS, is_unrecognised, run_end_for_error
-
-log = logging.getLogger(__name__)
 
 
 class SecondTry:

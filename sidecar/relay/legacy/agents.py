@@ -32,10 +32,6 @@ _REQUEST_CONVERTERS: dict[str, tuple[type[Message], Callable[[Any, int], Any]]] 
         new.ListTaskPushNotificationConfigsRequest,
         conversions.to_compat_list_task_push_notification_config_request,
     ),
-    "DeleteTaskPushNotificationConfig": (
-        new.DeleteTaskPushNotificationConfigRequest,
-        conversions.to_compat_delete_task_push_notification_config_request,
-    ),
 }
 
 
