@@ -92,7 +92,7 @@ def initial_voter_sets(task: str, lists: Sequence[MemberList], lost: Sequence[st
     """Returns the voter sets at which a candidate claims a task for which it has no journal.
 
     Args:
-        task: public task id.
+        task: the journal's id.
         lists: the lists by which an earlier copy of the message may have been placed, with the list in force
             last. Usually there is only one.
         lost: ids declared lost. A set that has no majority without them is reduced to its survivors.

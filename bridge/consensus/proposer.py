@@ -80,7 +80,7 @@ class Proposer:
     event; another attempt needs a new proposer with a higher fence.
 
     Args:
-        task: public task id.
+        task: the journal's id.
         fence: the fence to claim; its ``n`` must exceed every fence seen on this handoff.
         sets: the voter sets to claim at, taken from any voter's copy of the journal or from placement.
         bounds: size limits of one message.

@@ -47,7 +47,7 @@ class Claim:
     """A request to own a handoff under a new fence.
 
     Attributes:
-        task: public task id.
+        task: the journal's id.
         fence: the new fence; its ``n`` exceeds every fence that the candidate has seen on this handoff.
         candidate: the candidate's session, the same as in the fence.
         seen: the newest fence that the candidate has seen on an entry. A majority has promised that fence, so no
@@ -65,7 +65,7 @@ class Append:
     """A request to a voter to append entries to a journal.
 
     Attributes:
-        task: public task id.
+        task: the journal's id.
         fence: the sending owner's fence; entries adopted from older owners keep their own.
         after_seq: position that ``entries`` follow, 0 for the beginning.
         after_hash: hash at that position (``genesis`` at 0).

@@ -31,7 +31,7 @@ class ReplicationProgress:
     """The replication progress of one owner's journal at each voter.
 
     Args:
-        task: public task id.
+        task: the journal's id.
         fence: the owner's fence.
         log: the owner's journal, shared with the caller, which appends to it.
         bounds: size limits of one message.

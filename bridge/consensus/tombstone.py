@@ -20,7 +20,7 @@ class Tombstone(NamedTuple):
     """The remains of a purged handoff.
 
     Attributes:
-        task: public task id.
+        task: the journal's id.
         tip: fence, position and hash of the journal's last entry.
     """
 
@@ -33,7 +33,7 @@ def decide_purge(view: VoterView, task: str, terminal_seq: int) -> tuple[VoterVi
 
     Args:
         view: the voter's state.
-        task: public task id.
+        task: the journal's id.
         terminal_seq: position of the terminal entry in the voter's journal; 0 if there is none.
 
     Returns:

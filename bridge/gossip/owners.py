@@ -56,7 +56,7 @@ class OwnershipRecord(NamedTuple):
     """The ownership record of one handoff.
 
     Attributes:
-        task: public task id.
+        task: the journal's id.
         fence: the fence of the ownership.
         owner: name of the owning member.
         stamp: the sequence number of the announcement.
@@ -110,7 +110,7 @@ class OwnerView:
         """Records that this member owns a handoff or no longer does.
 
         Args:
-            task: public task id.
+            task: the journal's id.
             fence: this member's fence, whose ``claimed`` entry is committed.
             state: ``ENDED`` only if a terminal entry is known to be committed, including by a seal.
             boot_count: this member's boot count.

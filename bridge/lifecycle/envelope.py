@@ -57,7 +57,7 @@ class MessageKey(NamedTuple):
     Attributes:
         tenant: the caller's tenant, or "".
         principal: issuer and subject, or a key id; never the digest of a token, because tokens rotate.
-        task: public id of the task that the message continues; None for a first message.
+        task: journal id of the task that the message continues; None for a first message.
     """
 
     tenant: str
@@ -124,7 +124,7 @@ def key_hash(key: MessageKey) -> str:
 
 
 def task_id(key: MessageKey, generation: int) -> str:
-    """Returns the public task id: a UUIDv8 (RFC 9562 section 5.8) derived from the key and the generation.
+    """Returns a journal's id: a UUIDv8 (RFC 9562 section 5.8) derived from the key and the generation.
 
     Args:
         key: the key of the task's first message.

@@ -217,7 +217,7 @@ def rank(standbys: Sequence[str], task_id: str) -> list[str]:
 
     Args:
         standbys: names of sidecars of the agent's group with free capacity, in any order.
-        task_id: public task id.
+        task_id: the journal's id.
     """
     return sorted(standbys, key=lambda name: (sha256(f"{task_id}\0{name}".encode()).digest(), name))
 

@@ -21,7 +21,7 @@ class Input:
 
 @dataclass(frozen=True, slots=True)
 class Start(Input):
-    """A new task is committed, or a task was adopted from the agent."""
+    """A new task is committed, or the run sends its next request."""
 
     request: Request
 
@@ -227,7 +227,7 @@ class InDoubt(Input):
 
 @dataclass(frozen=True, slots=True)
 class Misdirected(Input):
-    """The agent took the first message as input to another task, which has this public id."""
+    """The agent took the first message as input to another task, whose journal has this id."""
 
     task: str
 

@@ -831,7 +831,7 @@ class History:
         """Returns the ``Idempotency-Key`` of an effect. A retry has that of the previous try, if it is passed on.
 
         Args:
-            task: the public task id.
+            task: the journal's id.
             position: that of the call's first entry.
             own: the key that the agent sent, or "". Another process would choose another, so the first run's is
                 kept. In that run, the agent's keys pass unchanged.
@@ -847,7 +847,7 @@ class History:
         """Returns the body of the ``intent`` entry for a call, without its outline, and notes its fresh values.
 
         Args:
-            task: the public task id.
+            task: the journal's id.
             position: that of the entry.
             call: the call.
             own_key: the idempotency key that the agent sent, or "".

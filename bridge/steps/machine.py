@@ -52,7 +52,7 @@ class Machine:
     """The steps of one run.
 
     Args:
-        task: the public task id.
+        task: the journal's id.
         history: the run's recordings. The machine changes them.
     """
 

@@ -21,7 +21,7 @@ BACKLOG_BYTES_MAX = 16 << 20
 
 
 class ClientRequest(NamedTuple):
-    """The parts of an HTTP request that its end-to-end headers lack.
+    """A client's HTTP request, without the end-to-end headers, which are kept with its task.
 
     Attributes:
         target: the path at the agent and the query, as they were sent.
@@ -137,7 +137,7 @@ class ResponseTap:
         self._head = self._head._replace(is_sse=True)
 
     def on_frame(self, frame: Frame, events: Sequence[Json] = (), *, is_error: bool = False) -> None:
-        """Takes the next bytes. An error waits until it is known to be the agent's last word."""
+        """Takes the next bytes. An error is held back until it is certain that no re-run follows."""
         if not self.is_open:
             return
         self.has_event_ids = self.has_event_ids or (self._head.is_sse and bool(frame.id))
@@ -199,7 +199,7 @@ class ResponseTap:
         self._has_ended = False
 
     def close(self) -> None:
-        """Like ``forget``, for good."""
+        """Like ``forget``, and no later response is relayed either."""
         self.forget()
         self._is_closed = True
 
@@ -232,7 +232,7 @@ class ResponseTap:
     @property
     def ends_in_error(self) -> bool:
         """Whether the response has an error that the client has not been sent."""
-        return self._has_ended and any(each.is_error for each in self._held)
+        return self._has_ended and any(held.is_error for held in self._held)
 
     async def flush(self) -> None:
         """Writes the frames that are committed. Those that never will be are dropped."""
@@ -251,10 +251,10 @@ class ResponseTap:
             await self._sink.relay(self._head, b"".join(pieces), is_last=self.is_delivered)
 
     async def deliver_rest(self) -> bool:
-        """Ends the client's response with the bytes that the agent has ended its own with, if it has."""
+        """Sends the held frames if the agent has ended its response. Returns whether the client has it all."""
         if self._has_ended and not self.is_delivered and self._sink.can_relay(self._head):
             self.is_delivered = True
-            await self._sink.relay(self._head, b"".join(each.frame.raw for each in self._held), is_last=True)
+            await self._sink.relay(self._head, b"".join(held.frame.raw for held in self._held), is_last=True)
         return self.is_delivered
 
 

@@ -140,8 +140,8 @@ class RuntimeTaskService:
             text = "This sidecar is shutting down: send the message again to another sidecar."
             raise A2AFault("Internal", text, retryable("draining"))
         try:
-            if public := call.continues:
-                await self._in_reach(public)
+            if call.continues:
+                await self._in_reach(call.continues)
             else:
                 await self._store.wait_started()
             await self._ownership.requirement.check()  # a cluster may have been reached only now

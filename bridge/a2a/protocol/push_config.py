@@ -55,7 +55,7 @@ def validated_config(config: Json, task: str, protocol: str = V10) -> tuple[str,
 
     Args:
         config: the client's configuration, normalised by ``shapes``.
-        task: the public task id. It is the default configuration id, as in the SDK's server, so resending a
+        task: the journal's id. It is the default configuration id, as in the SDK's server, so resending a
             configuration does not create a second one.
         protocol: the client's A2A version, which is also the version that its webhook expects.
 

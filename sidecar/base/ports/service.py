@@ -126,7 +126,7 @@ class TaskService(TaskOperations, Protocol):
 
     @property
     def run_ids(self) -> Mapping[str, str]:
-        """By public id, the agent's id of the tasks that it has run under another."""
+        """By public id, the agent's id for each task that it has run under a different one."""
         ...
 
     def note_bypass(self) -> None: ...

@@ -178,8 +178,8 @@ MESSAGES_MAX = 16384
 MESSAGE_BYTES_MAX = 2 * ANSWER_BYTES_CEILING + (96 << 20)
 """Maximum message size.
 
-The largest message starts the journal of an adopted task: it holds the first message, the whole Task and the task
-view.
+The largest message starts the journal of a task that an earlier release adopted from its agent: it holds the first
+message, the whole Task and the task view.
 """
 
 PIECES_AHEAD = 4

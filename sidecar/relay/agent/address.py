@@ -250,10 +250,10 @@ class PrefixMapping(NamedTuple):
     @classmethod
     def between(cls, public: str, own: str) -> PrefixMapping:
         """Returns the mapping from a public path to the agent's own, ignoring their common last segments."""
-        own_segments, public_segments = (each.partition("?")[0].rstrip("/").split("/") for each in (public, own))
+        public_segments, own_segments = (each.partition("?")[0].rstrip("/").split("/") for each in (public, own))
         while len(own_segments) > 1 and len(public_segments) > 1 and own_segments[-1] == public_segments[-1]:
             del own_segments[-1], public_segments[-1]
-        return cls("/".join(own_segments), "/".join(public_segments))
+        return cls("/".join(public_segments), "/".join(own_segments))
 
 
 class Redirects:
@@ -269,7 +269,7 @@ class Redirects:
 
     def __init__(self, origin: str, public_url: str = "") -> None:
         self.shift = PrefixMapping()
-        self.public_prefix = urlsplit(public_url).path.rstrip("/")
+        self._public_prefix = urlsplit(public_url).path.rstrip("/")
         self._origin, self._public_url = origin, public_url
         self._hosts = {_host(origin), _host(public_url)}
         self._targets: dict[str, str] = {}
@@ -293,7 +293,7 @@ class Redirects:
         except ValueError:
             return None
         found = parts.path or "/"
-        for shift in (self.shift, PrefixMapping(self.public_prefix)):
+        for shift in (self.shift, PrefixMapping(self._public_prefix)):
             if shift.public and is_below(found, shift.public) and not is_below(path, shift.public):
                 found = shift.apply(found)
                 break

@@ -153,7 +153,7 @@ class AgentMonitor:
         return self.chosen is not None and self.chosen.translates(binding, version)
 
     def own_headers(self) -> dict[str, str]:
-        """Returns the headers for a probe that is not made for a client."""
+        """Returns the sidecar's own credentials, for a request that is not made for a client."""
         with suppress(AgentRefuses):
             if authorization := self._search.authorization():
                 return {"authorization": authorization}

@@ -56,7 +56,7 @@ class SecondTry:
 
     Args:
         second: starts the other run.
-        on_accepted: called when that has brought an event.
+        on_accepted: called for each batch of the other run.
     """
 
     def __init__(
@@ -147,7 +147,7 @@ class HttpAgentLink(AgentMonitor):
             headers: the client's end-to-end headers, including ``A2A-Extensions``.
             unary: the parameters of the client's SendMessage call; None if the client asked for a stream.
             relayed: the client's own request, which is sent unless the agent lacks its version or its method.
-            needs_events: a webhook waits for each event, so that a stream is tried even for that call.
+            needs_events: a webhook waits for each event, so a stream is tried even for a blocking call.
         """
         task_headers = TaskHeaders.wrap(headers)
         if (view := await self._view_for(task_headers)) is None or (chosen := self.chosen) is None:

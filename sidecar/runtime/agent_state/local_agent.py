@@ -39,10 +39,10 @@ class AgentProcess:
         id: names it in journals, if it has a keeper, so that its end is certain to be seen. Otherwise "".
         is_hooked: the hook has said that it watches this process.
         is_checked: the system check sees it.
-        rehearsed: by public id, the agent's task and context ids of the earlier tasks that it has been sent again.
+        rehearsed: by journal id and by public id, the agent's task and context ids of the tasks that it got again.
         sessions: likewise, the ``History.sessions`` of those runs.
         failures: by public context id, why a rehearsal has failed, and the agent's context id after that.
-        tokens: by public task id, the token of its last run or rehearsal.
+        tokens: by journal id, the token of its last run or rehearsal.
         history: the order of its tasks, in case its conversations share one history.
         pool: the processes that serve it.
         is_inherited: it has outlived an earlier sidecar.
@@ -132,7 +132,7 @@ class LocalAgent:
     Attributes:
         activity: the signs that it is at work.
         taps: by journal and ``input_label``, or "" for a first message, those of the clients that are connected.
-        run_ids: by public id, its own id of the tasks that it has run under another.
+        run_ids: by public id, the agent's id for each task that it has run under a different one.
         openings: its runs that have sent no event yet.
         unrecorded: notes what it uses without a recording.
         workers: knows which of its processes has each message.

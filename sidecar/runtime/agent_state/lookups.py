@@ -41,7 +41,7 @@ class AgentContext(NamedTuple):
 
     Attributes:
         name: the agent's own context id; "" if it has none or uses the client's.
-        tasks: maps the agent's id to the public id, for the context's unfinished tasks.
+        tasks: maps the agent's id to the journal's id, for the context's unfinished tasks.
         known: maps the public id to the agent's id, for all tasks that were looked up.
         views: the newest tasks of the context, wherever they ran; None if the store did not answer.
         unproved: the newest of its tasks that the caller may not see and the agent's process has not had, or "".

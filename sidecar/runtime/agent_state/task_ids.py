@@ -41,7 +41,7 @@ _PAGE = 8
 
 
 def id_key(task: str) -> str:
-    """Returns the key of a task id's rows. No caller has its principal."""
+    """Returns the key of a task id's rows. Its principal is no caller's, so no message has this key."""
     return key_hash(MessageKey("", "task id", None, as_uuid(task) or task))
 
 
@@ -91,7 +91,7 @@ def names_of(rows: Sequence[KeyRow]) -> dict[str, str]:
 
 
 def caller_digest(caller: Caller) -> str:
-    """Returns a caller as a named row holds it."""
+    """Returns the digest by which a named row identifies its caller."""
     return key_hash(MessageKey(caller.tenant, caller.principal, None, ""))[:32]
 
 
@@ -155,7 +155,7 @@ async def was_named_for(store: TaskCatalog, task: str, caller: Caller) -> bool:
 async def is_named_for_another(store: TaskCatalog, task: str, caller: Caller) -> bool:
     """Returns whether an agent has given this id, in any spelling, to a task of another caller."""
     named = [row.intent for row in await store.keys(id_key(task)) if row.intent.startswith(NAMED)]
-    return not all(each.startswith(NAMED + caller_digest(caller)) for each in named)
+    return not all(intent.startswith(NAMED + caller_digest(caller)) for intent in named)
 
 
 class TaskNames:
@@ -166,14 +166,14 @@ class TaskNames:
         self._taken = BoundedDict[str, None](TAKEN_MAX)  # their rows may not be committed yet
 
     async def take(self, task: str) -> bool:
-        """Returns whether no task has had this id, in any spelling. The caller then commits ``row_of_name``."""
+        """Reserves an id unless a task has had it in any spelling. If True, commit ``row_of_name`` next."""
         key = id_key(task)
         if key in self._taken or len(task) > JOURNAL_ID_LONGEST or not task.isprintable() or is_reserved(task):
             return False
         self._taken[key] = None
         try:
             if len(task) < UNIQUE_ID_CHARACTERS and not await self._is_alone():
-                return False  # another agent may count too, and be at the same number
+                return False  # another sidecar's agent may count its tasks too, and be at the same number
             return not await self._store.all_keys(key) and await self._store.handoff_row(journal_id(task)) is None
         except StoreError:
             return False

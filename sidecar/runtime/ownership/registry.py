@@ -165,7 +165,7 @@ class OwnerRegistry:
         """Creates a journal of any size that ends with ``orphaned``. Returns False if the id is taken.
 
         Args:
-            task: the public task id.
+            task: the journal's id.
             opening: the entries of the first commit.
             rest: the others.
             fold: the Task after ``opening``.
@@ -232,7 +232,7 @@ class OwnerRegistry:
         """Returns this session's owner of a handoff, loading or claiming it if needed; None if it is not owned.
 
         Args:
-            task: the public task id.
+            task: the journal's id.
             reason: the reason to claim it if it has no live owner; "" means do not claim. A caller that claims
                 must do the task's due work, because its claim keeps other sidecars from running the task.
             known: the journal, if it has just been read.

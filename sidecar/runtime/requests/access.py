@@ -91,7 +91,7 @@ class TaskOwners:
         """Returns at least the facts of the task's first entry, which never change; None if it has no journal.
 
         Args:
-            task: the public task id.
+            task: the journal's id.
             exists: the caller has seen the task's row.
         """
         if (cached := self._cache.get(task)) is not None:

@@ -104,7 +104,7 @@ class Forwarder:
     async def list(
         self, group: str, query: ListQuery, caller: Caller, headers: Mapping[str, str], own: Relayed
     ) -> bool:
-        """Forwards a ListTasks, unless the journal has tasks that the agent's process has not run as they are."""
+        """Forwards a ListTasks, unless the agent's process lacks a journalled task or has it under other ids."""
         process, store = self._agent.process, self._store
         if is_authenticated(caller.principal) or await self._access.has_closed_groups():
             return False
@@ -127,7 +127,7 @@ class Forwarder:
         return has_credentials or not isinstance(count, int) or count >= total
 
     async def judges_answer(self, task: str, public: str, caller: Caller, headers: Mapping[str, str]) -> bool:
-        """Returns whether the agent judges a message itself. A question about its sender could spend a proof."""
+        """Returns whether a later message skips the access check, which could spend a single-use credential."""
         if not (self._access.agent_decides and self._agent.link.ready and self._credentials.secrets_of(headers)):
             return False
         run = await self._run_here(task, public, caller)
@@ -151,7 +151,7 @@ class Forwarder:
         return run if is_followed and (run.endpoint, run.agent_task) == (self._agent.endpoint, public) else None
 
     async def _send(self, method: str, own: Relayed, headers: Mapping[str, str], limit_s: float) -> Json | RunEnd:
-        """Returns the agent's answer. One that is blocked leaves the request to the journal."""
+        """Returns the agent's answer, or a failure after ``limit_s``, so that the journal answers instead."""
         with suppress(TimeoutError):
             async with fair_timeout(limit_s):
                 return await self._agent.link.relay(method, own, headers)
@@ -159,7 +159,7 @@ class Forwarder:
 
 
 def _is_run(task: Json, run: TaskAccess) -> bool:
-    """Returns whether a Task is the run's. A number needs the proof of its context or its first message."""
+    """Returns whether a Task is the run's. If its id may be reused, its context or first message must match."""
     found = tasks_in(task).get(run.agent_task)
     return run.is_run(found) and not (run.reusable_id and found is not None and not any(found))
 

@@ -97,16 +97,16 @@ class Intake:
             StoreError: the message could not be journalled and was not sent to the agent.
         """
         message = call.params["message"]
-        public = call.continues or None
-        key = MessageKey(call.caller.tenant, call.caller.principal, public, message["messageId"])
+        journal = call.continues or None
+        key = MessageKey(call.caller.tenant, call.caller.principal, journal, message["messageId"])
         digest = key_hash(key)
         async with self._one_at_a_time(digest):
-            if public is None and message.get("taskId"):
+            if journal is None and message.get("taskId"):
                 async with self._one_at_a_time(id_key(message["taskId"])):
                     return await self._new(call, key, digest, tap, message["taskId"])
-            if public is None:
+            if journal is None:
                 return await self._new(call, key, digest, tap)
-            return await self._follow_up(call, key, digest, public, tap)
+            return await self._follow_up(call, key, digest, journal, tap)
 
     async def _new(
         self, call: SendCall, key: MessageKey, digest: str, tap: ResponseTap | None, chosen: str = ""
@@ -297,41 +297,41 @@ class Intake:
         return await self._repeated_key([row for row in rows if row.intent == wanted], wanted, call)
 
     async def _follow_up(
-        self, call: SendCall, key: MessageKey, digest: str, public: str, tap: ResponseTap | None
+        self, call: SendCall, key: MessageKey, digest: str, journal: str, tap: ResponseTap | None
     ) -> AcceptedMessage:
-        view = await self._queries.visible(public, call.caller)
+        view = await self._queries.visible(journal, call.caller)
         context = call.params["message"].get("contextId")
         if context and context != view.context_id:
-            raise A2AFault("InvalidParams", f"contextId {context} does not belong to task {public}")
-        if repeat := await self._repeated_first(call, key, public):
-            return AcceptedMessage(public, 0, True, key.message_id, repeat)
+            raise A2AFault("InvalidParams", f"contextId {context} does not belong to task {journal}")
+        if repeat := await self._repeated_first(call, key, journal):
+            return AcceptedMessage(journal, 0, True, key.message_id, repeat)
         wanted = await _hash_off_loop(digest_of_message, call.params, call.size)
-        before = await self._store.handoff_row(public)
+        before = await self._store.handoff_row(journal)
         if before is None:
-            raise not_found(public)
+            raise not_found(journal)
         rows = await self._store.keys(digest)
         same = await self._repeated_key(rows, wanted, call, later=True)
         if same:
             # A repeat gets the result of the original message, even if the task has ended since.
-            after = await owner.input_position(self._store, public, key.message_id, same.intent)
-            return _sent(public, after, before, key, same, attached=True)
+            after = await owner.input_position(self._store, journal, key.message_id, same.intent)
+            return _sent(journal, after, before, key, same, attached=True)
         state = view.task_state
         if before.terminal and state not in TERMINAL_STATES:
             # Either the task ended after the view was read and nothing will follow ``before``, or its end is not
             # committed yet.
-            _, _, state = await self._queries.snapshot(public, call.caller)
+            _, _, state = await self._queries.snapshot(journal, call.caller)
         if state in TERMINAL_STATES:
-            error = task_ended_error(public, state)
+            error = task_ended_error(journal, state)
             if (self._link.ready or self._env.config.gateway) and await self._was_ended_by_agent(
-                public, call.caller
+                journal, call.caller
             ):
                 raise MayContinue(error.name, error.message, error.metadata)
             raise error
         generation = rows[-1].generation + 1 if rows else 0
-        row = KeyRow(digest, generation, public, wanted, False)
+        row = KeyRow(digest, generation, journal, wanted, False)
         undo = None
         if call.receiver is not None:
-            undo = await self._receivers.set_with_message(public, with_default_id(call.receiver, public))
+            undo = await self._receivers.set_with_message(journal, with_default_id(call.receiver, journal))
         body: Json = {
             **call.params,
             "id": key.message_id,
@@ -340,9 +340,9 @@ class Intake:
             **self._credentials.headers_to_store(call.headers),
         }
         if tap is not None:
-            self._taps.setdefault((public, input_label(key.message_id, wanted)), tap)
+            self._taps.setdefault((journal, input_label(key.message_id, wanted)), tap)
         after = await self._ownership.deliver_input(before, body, row, call.headers)
-        sent = _sent(public, after, before, key, row, attached=False)
+        sent = _sent(journal, after, before, key, row, attached=False)
         if undo is not None:
             self._receivers.undo_if_refused(sent, undo)
         return sent

@@ -101,7 +101,7 @@ class HandoffVoters(NamedTuple):
 
     Attributes:
         number: its row id in this store.
-        task: the public task id.
+        task: the journal's id.
         owner: the session that wrote the last entry.
         released: that session has released the handoff.
         state: the handoff's state (``bridge.lifecycle.summary``).
