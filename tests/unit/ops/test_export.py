@@ -98,3 +98,12 @@ def test_a_member_that_was_left_alone_is_not_searched_again_but_a_changed_one_is
     seen, unchanged, data = [], set(), b'{"a":"plain","b":"hunter2"}'
     assert [edited(data, noting, unchanged=unchanged) for _ in range(2)] == [edit(data)] * 2
     assert seen == [b"plain", b"hunter2", b"hunter2"]
+
+
+def test_a_clients_encrypted_request_is_not_searched_for_secrets():
+    task, entries = killed_and_finished()
+    request = {"sealed": "gAAAAABl-AKIAIOSFODNN7EXAMPLQ-x="}
+    first = draft(Kind.DISPATCHED, **json.loads(entries[0].body), request=request)
+    redaction = Redaction(task, chain(genesis(task), FIRST, AT, [first]), StandIns())
+    redaction.learn()
+    assert (json.loads(redaction.entries()[0].body)["request"], redaction.found) == (request, {})

@@ -152,3 +152,8 @@ def test_a_first_message_is_sent_without_its_context_only_if_a_replay_makes_that
     task = record(*entries, **dispatched)
     sent = as_opening({"message": {"contextId": "ctx"}}, task.opened_context)
     assert (task.opened_context, "contextId" in sent["message"]) == (opened, not opened)
+
+
+def test_an_obstacle_names_a_task_by_its_public_id():
+    task = repeats.TaskRecord("journal", bound={"public": "named", "forgotten": {}})
+    assert repeats.memory_obstacle([task]).startswith("task named ")
