@@ -138,7 +138,7 @@ def _report(screen: CommandOutput, file: Path, found: Json) -> None:
         if found["members"]:
             screen.line("  this host votes again once it has caught up with every host in its --peers")
     for key in found["missing_keys"]:
-        screen.line(f"  it needs {_describe_key(key)}; without it, those credentials and webhooks cannot be used")
+        screen.line(f"  it needs {_describe_key(key)}; without it, stored headers and webhooks cannot be used")
 
 
 def _contents(found: Json) -> str:

@@ -116,7 +116,10 @@ def _head_of(response: aiohttp.ClientResponse, *, streams: bool) -> ResponseHead
     """Returns the head for the client. A body of a fixed length cannot go on after a loss, so it is held whole."""
     is_decoded = response.headers.get("Content-Encoding", "").lower() in ("gzip", "deflate")
     of_the_coding = ("content-encoding", "content-length") if is_decoded else ()
-    headers = relayed_response_headers(response.raw_headers, *of_the_coding)
+    headers, origin = relayed_response_headers(response.raw_headers, *of_the_coding), f"{response.url.origin()}/"
+    for at, (name, text) in enumerate(headers):
+        if name.lower() == b"location" and text.startswith(origin.encode()):  # as a path, it leads to the sidecar
+            headers[at] = name, b"/" + text[len(origin) :].lstrip(b"/")
     is_framed = response.status == HTTPStatus.OK and (is_decoded or response.content_length is None)
     return ResponseHead(
         response.status, headers, is_framed, streams and response.content_type == "text/event-stream"

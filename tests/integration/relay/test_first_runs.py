@@ -202,6 +202,15 @@ async def test_a_header_of_a_late_response_reaches_the_client(stage: Stage):
         assert (response.headers["x-receipt"], response.text[0]) == (*shop.tasks, "{")
 
 
+async def test_a_redirect_of_a_message_leads_to_the_sidecar(stage: Stage):
+    async def redirects(exchange):
+        await exchange.head(307, Location=f"{agent.url}/rpc/", Content_Length="0")
+
+    async with RawAgent(redirects) as agent:
+        response = await call(stage, sidecar := await started(stage, agent), "SendMessage", message("go"))
+        assert (response.status_code, response.next_request.url) == (307, f"{sidecar.url}/rpc/")
+
+
 async def test_a_second_agent_of_the_server_is_protected_at_its_own_path(stage: Stage):
     async with Shop() as shop:
         sidecar = await started(stage, shop)
