@@ -382,8 +382,9 @@ class TaskAgentClient(StoredHeaders):
             await self._offer_server_ids()
         relayed = self._own_request(params, source, request, relay, headers)
         has_webhook = self._handoff.push is not None and bool(self._handoff.push.receivers)
+        is_own_call = "route" not in dispatched  # for a gRPC client, or for a task that 0.6.0 has streamed
         run = await self._agent.link.start(
-            params, headers, unary, relayed=relayed, needs_events=has_webhook and not relayed
+            params, headers, unary, relayed=relayed, needs_events=(has_webhook or is_own_call) and not relayed
         )
         if request.kind is not RequestKind.FOLLOW:
             if self._env.config.max_running:
@@ -486,7 +487,10 @@ class TaskAgentClient(StoredHeaders):
         if relay.run.shown.begun or not (event := next(filter(task_id_of, events), None)):
             return
         task, context = task_id_of(event), context_id_of(event)
-        if self.tap is not None and self.tap.is_open and "message" not in event and context:
+        # Earlier turns and files are kept by the client's context, also for an agent that ignores it.
+        config = self._env.config
+        is_kept = config.saves_files or (config.restores and self._handoff.dispatched.get("context"))
+        if self.tap is not None and self.tap.is_open and "message" not in event and context and not is_kept:
             relay.take_context(context)
         # ``/run`` has told an agent with the extension the journal's id.
         if relay.may_name_task and not self._agent.link.durable and await self._names.take(task):
