@@ -71,8 +71,8 @@ class Project(Local):
 
     async def say(self, text, **fields):
         """Sends a message, and returns its task's id."""
-        params = message(text, **fields) | {"configuration": {"returnImmediately": True}}
-        return (await self.stage.rpc(self.sidecar, "SendMessage", params, SLOW_S))["task"]["id"]
+        seen = self.stage.stream(self.sidecar, "SendStreamingMessage", message(text, **fields))
+        return await wait_for(lambda: seen.task_id, SLOW_S)
 
     async def reaches(self, task, state="COMPLETED", text=""):
         async def found():
