@@ -33,8 +33,8 @@ venv: $(READY) ## only the environment, .venv
 prepare: $(READY) ## install and build now what the slow suites would on first use; ARGS="images ci" suffices for CI
 	@nice -n 19 $(BIN)/python -m tests.prepare $(ARGS)
 
-bench: $(READY) ## measure on this machine, beside the direct agent; ARGS=--quick takes a minute, ARGS="--against COMMIT" ten
-	@$(BIN)/python -m benchmarks$(if $(filter --against%,$(ARGS)),.compare) $(ARGS)
+bench: $(READY) ## measure on this machine, beside the direct agent; ARGS=--quick takes a minute, ARGS="--against COMMIT" twenty
+	@$(BIN)/python -m benchmarks$(if $(filter --against% --rows,$(ARGS)),.compare) $(ARGS)
 
 agents: $(READY) ## kill the published agents and coding agents at every step (over an hour)
 	@$(BIN)/python -m tests.suites agents

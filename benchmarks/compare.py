@@ -1,7 +1,8 @@
 """Measures what each kind of step costs in the working tree, beside another commit and the agent alone.
 
     make bench ARGS="--against COMMIT"
-    python -m benchmarks.compare [--against COMMIT] [--containers] [--only NAME ...] [--rounds N]
+    make bench ARGS="--rows ordinary ordinary_node"
+    python -m benchmarks.compare [--against COMMIT] [--containers] [--rows NAME ...] [--rounds N] [--scale N]
 
 In each round, every side starts new processes. The sides take turns, in an order that alternates, so that all see
 the same changes in the machine's speed. A ratio is the median of the rounds' ratios to the agent alone.
@@ -106,9 +107,19 @@ def main(given: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--against", metavar="COMMIT", help="a commit, branch or tag")
     parser.add_argument("--containers", action="store_true", help="also run the working tree as two containers")
-    parser.add_argument("--only", nargs="+", choices=MODULES, default=MODULES, help="modules of benchmarks/rows")
+    parser.add_argument(
+        "--rows",
+        "--only",
+        dest="only",
+        nargs="+",
+        choices=MODULES,
+        default=MODULES,
+        help="modules of benchmarks/rows",
+    )
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="default: 3")
+    parser.add_argument("--scale", type=int, default=1, metavar="N", help="multiplies the ordinary rows' sizes")
     arguments = parser.parse_args(given)
+    Rig.scale = arguments.scale
     if arguments.rounds < 1:
         parser.error("it needs at least one round")
     os.environ |= {"NO_PROXY": "*", "no_proxy": "*"}

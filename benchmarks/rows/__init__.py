@@ -16,6 +16,8 @@ MODULES = (
     "calls",
     "coding",
     "databases",
+    "ordinary",
+    "ordinary_node",
     "tokens",
 )  # fmt: skip
 

@@ -21,6 +21,7 @@ from sidecar.testing.processes import CARD_PATH, Process, free_port, wait_for
 from sidecar.testing.stage import V1, message
 from tests.container.engine import IMAGES, Engine, run_command
 from tests.container.shapes import Container, until_ready
+from tests.frameworks.environments import CACHE
 
 ROOT = Path(__file__).resolve().parents[2]
 TASK_S = 300
@@ -62,10 +63,13 @@ class Rig(ExitStack):
         files: an empty directory that the agent sees under the same path.
         url: the JSON-RPC endpoint for clients.
         parts: the sidecar's process, if there is one, and then the agent's if it runs apart.
+        command: starts the agent, once its port is added.
+        agent_port: where the agent itself listens.
         is_smoke: whether to do only enough work to show that a row runs.
+        scale: multiplies the sizes of the ordinary rows.
     """
 
-    is_smoke = False
+    is_smoke, scale = False, 1
 
     def __init__(self) -> None:
         super().__init__()
@@ -75,6 +79,7 @@ class Rig(ExitStack):
         self._port, self._control_port = free_port(), free_port()
         self.url = f"http://127.0.0.1:{self._port}/rpc"
         self.parts: list[Process] = []
+        self.command, self.agent_port = [sys.executable, "-m", "benchmarks.rows.work"], free_port()
 
     async def start(self, env: Mapping[str, str] | None = None, options: Sequence[str] = ()) -> None:
         """Starts the agent with these variables, and its sidecar with these options."""
@@ -140,7 +145,8 @@ class Rig(ExitStack):
 
     async def _create(self, env: dict[str, str], options: Sequence[str]) -> None:  # noqa: ARG002
         probe = f"http://127.0.0.1:{self._port}{CARD_PATH}"
-        self.parts.append(self.spawn("benchmarks.rows.work", str(self._port), probe=probe, env=env))
+        self.agent_port = self._port
+        self.parts.append(self.launch("agent", [*self.command, str(self._port)], probe, env))
 
     def _sidecar(self, options: Sequence[str]) -> tuple[list[str], str]:
         """Returns a sidecar's arguments and its probe."""
@@ -158,7 +164,7 @@ class RunRig(Rig):
 
     async def _create(self, env: dict[str, str], options: Sequence[str]) -> None:
         arguments, probe = self._sidecar(options)
-        agent = [sys.executable, "-m", "benchmarks.rows.work", str(free_port())]
+        agent = [*self.command, str(self.agent_port)]
         env |= {"PYTHONPATH": f"{self._checkout}{os.pathsep}{ROOT}", "XDG_STATE_HOME": str(self._directory)}
         self.parts.append(self.spawn("sidecar.cli", *arguments, "--", *agent, probe=probe, env=env))
 
@@ -178,9 +184,11 @@ class ContainerRig(Rig):
             "sidecar", ["--user=0", files, f"--volume={self._name}:/dhp", IMAGES["sidecar"], *arguments], {}, probe
         )
         await wait_for(sidecar.lines)
-        mounts = [f"--volume={each}:{each}:ro" for each in {sys.base_prefix, sys.prefix, str(ROOT)}]
+        needed = {sys.base_prefix, sys.prefix, str(ROOT), str(CACHE.resolve())}
+        needed.update(word for word in self.command if word.endswith("/node"))
+        mounts = [f"--volume={each}:{each}:ro" for each in needed]
         mounts += [f"--volume={self._name}:/dhp:ro", files]
-        agent = [sys.executable, "-m", "benchmarks.rows.work", str(free_port())]
+        agent = [*self.command, str(self.agent_port)]
         env |= {"LD_PRELOAD": "/dhp/attach.so", "PYTHONPATH": str(ROOT)}
         self._add("agent", [*mounts, self._engine.base(), *agent], env, probe)
 

@@ -18,6 +18,7 @@ from a2a.server.routes import create_agent_card_routes, create_jsonrpc_routes
 from a2a.server.tasks import InMemoryTaskStore, TaskUpdater
 from a2a.types import AgentCapabilities, AgentCard, AgentInterface, AgentSkill, Part
 from starlette.applications import Starlette
+from starlette.routing import Route
 
 
 class Worker(AgentExecutor):
@@ -33,7 +34,7 @@ class Worker(AgentExecutor):
         await TaskUpdater(event_queue, context.task_id or "", context.context_id or "").cancel()
 
 
-def serve(port: int) -> None:
+def serve(port: int, *routes: Route) -> None:
     url, about = f"http://127.0.0.1:{port}/rpc", "Does the work of a benchmark."
     card = AgentCard(
         name="worker",
@@ -46,7 +47,7 @@ def serve(port: int) -> None:
         skills=[AgentSkill(id="work", name="work", description=about, tags=["work"])],
     )
     handler = DefaultRequestHandler(agent_executor=Worker(), task_store=InMemoryTaskStore(), agent_card=card)
-    app = Starlette(routes=[*create_jsonrpc_routes(handler, "/rpc"), *create_agent_card_routes(card)])
+    app = Starlette(routes=[*routes, *create_jsonrpc_routes(handler, "/rpc"), *create_agent_card_routes(card)])
     uvicorn.run(app, host="127.0.0.1", port=port, log_level="warning", loop="asyncio")
 
 
