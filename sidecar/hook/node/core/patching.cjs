@@ -8,6 +8,7 @@ const { note } = require('./proxy.cjs');
 
 /** The directory of the hook's files, by which its own frames are known. */
 const HOOK = dirname(__dirname);
+const RESULTS_MAX = 4096;
 const { apply } = Reflect;
 const sourceOf = Function.prototype.toString;
 
@@ -19,6 +20,15 @@ function guarded(what, action) {
     note(`the hook failed on ${what}, so calls may not be protected: ${error}`, error);
     return undefined;
   }
+}
+
+/** Returns a function of one text that remembers its results. Every draw asks about the same few files and sites. */
+function memoized(action) {
+  const results = new Map();
+  return (text) => {
+    if (results.size >= RESULTS_MAX) results.clear();
+    return (results.has(text) ? results : results.set(text, action(text))).get(text);
+  };
 }
 
 /** The libraries that their adapters do not fit. `presence` reports them, and sets `onAdded`. */
@@ -179,4 +189,4 @@ function onImport(path, cover, edit, alsoRequired = false) {
 const hiddenIn = (object, name) =>
   object[Object.getOwnPropertySymbols(object).find((each) => each.description === name)];
 
-module.exports = { HOOK, guarded, adapt, need, unsupported, replace, wrap, allFrames, stack, settles, onLoad, onImport, edited, hiddenIn };
+module.exports = { HOOK, guarded, memoized, adapt, need, unsupported, replace, wrap, allFrames, stack, settles, onLoad, onImport, edited, hiddenIn };

@@ -3,6 +3,7 @@
 
 const { isAscii } = require('node:buffer');
 const { closeSync, openSync, readSync, statSync } = require('node:fs');
+const { memoized } = require('./patching.cjs');
 
 const [FILES_MAX, TEXTS_MAX] = [64, 4096];
 const BLOCK_BYTES = 1 << 16;
@@ -101,10 +102,8 @@ class Source {
 
 const files = new Map();
 
-function fileOf(frame) {
-  const name = frame.getFileName();
-  return name.startsWith('file:') ? decodeURIComponent(new URL(name).pathname) : name;
-}
+const pathOf = memoized((name) => (name.startsWith('file:') ? decodeURIComponent(new URL(name).pathname) : name));
+const fileOf = (frame) => pathOf(frame.getFileName());
 
 /** Returns the source of a frame's file, or undefined if there is no such file. */
 function of(frame) {

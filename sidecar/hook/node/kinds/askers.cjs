@@ -2,7 +2,7 @@
 'use strict';
 
 const { realpathSync } = require('node:fs');
-const { HOOK, allFrames } = require('../core/patching.cjs');
+const { HOOK, allFrames, memoized } = require('../core/patching.cjs');
 const { COMMAND } = require('../core/proxy.cjs');
 const sources = require('../core/sources.cjs');
 
@@ -22,7 +22,7 @@ const REDIS_USERS = /^(bullmq|redlock)$/;
 const SELECTING = /shuffle|^(array)?sample(Size)?$|^(sort|toSorted)$/i;
 const LAUNCHERS = /^(@langchain\/.+|@nestjs\/cli|mastra|next|nodemon|pm2|ts-node|tsx|vite-node)$/;
 
-const packageOf = (path) => /.*(?:^|\/)node_modules\/((?:@[^/]+\/)?[^/]+)/.exec(path)?.[1];
+const packageOf = memoized((path) => /.*(?:^|\/)node_modules\/((?:@[^/]+\/)?[^/]+)/.exec(path)?.[1]);
 
 let installed;
 
@@ -49,8 +49,7 @@ function originOf(frame, file) {
  * that code. `maker` is the id library in between, with its function that draws. With `shapesData`, a library's draw
  * becomes an order, a sample, a column's id or with `writesFiles` a part of a file, in which no call shows it.
  */
-function askerOf(above, limit = 6) {
-  const all = allFrames(limit, above);
+function askerOf(above, limit = 6, all = allFrames(limit, above)) {
   const frames = all.filter((frame) => {
     const file = frame.getFileName();
     return file && !frame.isAsync() && !file.startsWith(HOOK) && !/^node:(crypto|internal\/util)$/.test(file);

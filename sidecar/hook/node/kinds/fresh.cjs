@@ -10,6 +10,7 @@ const ESCAPES = { n: '\n', t: '\t', r: '\r', b: '\b', f: '\f' };
 /** Notes the rendering of a reading, unless it is so short that other text may equal it: a year, a weekday. */
 function noteText(run, rendering, milliseconds) {
   const text = rendering.trim();
+  if (run.texts.get(text) && !run.draws?.sources.has(milliseconds)) return; // readings within a millisecond look alike
   const digits = text.match(/[0-9]+/g);
   if (!digits || !(text.length >= 8 || /\d:\d\d/.test(text))) return;
   run.remember(run.texts, text, digits.reduce((longest, each) => (each.length >= longest.length ? each : longest)));

@@ -4,7 +4,7 @@
 const crypto = require('node:crypto');
 const { askerOf } = require('./askers.cjs');
 const { drawsOf, whole } = require('./draws.cjs');
-const { guarded, stack } = require('../core/patching.cjs');
+const { HOOK, allFrames, guarded, memoized } = require('../core/patching.cjs');
 const runs = require('../core/runs.cjs');
 const sites = require('./sites.cjs');
 
@@ -16,20 +16,24 @@ const [BY_SITE, BY_EXCERPT] = ['s', 'sx'];
 const SERVER = /@a2a-js\/sdk\/dist\/server\//;
 
 /** Returns the frames of the calling code, without those of Node, the hook and the uuid package. */
-const callers = (limit) =>
-  stack(limit).filter((frame) => !(frame.isAsync() || frame.getFileName().includes('/node_modules/uuid/')));
+const callers = (all) =>
+  all.filter((frame) => {
+    const file = frame.getFileName() ?? 'node:';
+    return !(file.startsWith('node:') || file.startsWith(HOOK) || frame.isAsync() || file.includes('/node_modules/uuid/'));
+  });
+
+const digest = memoized((text) => createHash('sha256').update(text).digest('hex').slice(0, 16));
 
 /**
  * Returns the keys of the calling code: where it is, and how often it has been there. V8 does not show arguments.
  * The two differ only under a Python parent; see its `next_keys`.
  */
-function nextKeys(run, all = callers(20)) {
+function nextKeys(run, all = callers(allFrames(18, nextKeys))) {
   const frames = all.slice(0, FRAMES_MAX);
   const names = frames.map((each) => sites.siteOf(each));
-  const digest = (value) => createHash('sha256').update(JSON.stringify(value)).digest('hex').slice(0, 16);
   const [exact, moved = ''] = run.scope.split('_');
   const prefix = names.some(sites.isExcerpt) ? BY_EXCERPT : BY_SITE;
-  const places = [prefix + digest([exact, names]), prefix + digest([moved, names])];
+  const places = [exact, moved].map((part) => prefix + digest(JSON.stringify([part, names])));
   for (const each of new Set(places)) run.counters.set(each, (run.counters.get(each) ?? -1) + 1);
   return places.map((each) => `${each}-${run.counters.get(each)}`);
 }
@@ -48,7 +52,8 @@ function serverId(run, frame, id) {
 }
 
 function replayed(run, id) {
-  const frames = callers(12);
+  const all = allFrames(7, generate);
+  const frames = callers(all);
   if (SERVER.test(frames[0]?.getFileName())) {
     const chosen = serverId(run, frames[0], id);
     run.remember(run.texts, chosen, '');
@@ -61,7 +66,7 @@ function replayed(run, id) {
   const own = run.scope && draws ? keys.map((each) => `${each}@${draws.process}`) : keys;
   const isFree = (each) => each && !run.given.has(each);
   let chosen = [...own, ...keys].map((key) => run.recorded?.[key]).find(isFree) ?? id;
-  const asker = draws && askerOf(generate);
+  const asker = draws && askerOf(generate, 6, all.slice(0, 6));
   if (asker?.isOwn || asker?.writesFiles) {
     chosen = draws.ownId(asker.frames, 'uuid4', chosen, chosen !== id);
     run.remember(run.ownIds, chosen, true);

@@ -36,7 +36,7 @@ def handle(value: Any) -> object:
 
 def _inherit(run: runs.Run, value: Any, reading: Any) -> None:
     """Notes that a value is made from a reading, in case that is a library's."""
-    if run.drawn is not None and (behind := (sources := run.drawn.sources).get(handle(reading))):
+    if run.drawn is not None and (sources := run.drawn.sources) and (behind := sources.get(handle(reading))):
         others = sources.get(handle(value), ()) if type(value) is str else ()  # readings within one second
         run.remember(sources, handle(value), (*others[1 - SOURCES_MAX :], *behind))
 

@@ -60,6 +60,16 @@ def _server_id(run: runs.Run, frame: Any, new: str) -> str:
     return run.server_ids.setdefault(key, new if is_in_use else old)
 
 
+def _recorded_id(run: runs.Run, names: list[str], new: str) -> str:
+    """Returns the first id under these keys that the run has not been given yet, or else the new one."""
+    with runs.lock:
+        for found in map((run.recorded or {}).get, names):
+            if found and found not in run.given:
+                run.given.add(found)
+                return found
+    return new
+
+
 def replayed(run: runs.Run, new: str) -> str:
     """Returns the id that ``uuid4`` gives to the calling code. A library too gets those that were in calls."""
     frame = caller()
@@ -82,15 +92,11 @@ def replayed(run: runs.Run, new: str) -> str:
         if len(run.unnamed) >= UNNAMED_MAX:
             name_pending(run)
         return new
-    by_site = keys.next_keys(run)
+    by_site = keys.keys_at(run, frame, keys.working_directory())
     if run.rerun and run.recorded is None:  # in a child process
         draws.fetch_ids(run)
     names = _of_process(run, by_site)
-    with runs.lock:
-        found = ((run.recorded or {}).get(each) for each in (*names, *by_site))
-        chosen = next((each for each in found if each and each not in run.given), new)
-        if chosen != new:
-            run.given.add(chosen)
+    chosen = _recorded_id(run, [*names, *by_site], new) if run.recorded else new
     if is_own:
         chosen = drawn.own_id(asker, "uuid4", chosen, is_given=chosen != new)
         run.remember(run.own_ids, chosen, None)
@@ -98,7 +104,7 @@ def replayed(run: runs.Run, new: str) -> str:
         _, asked = drawn.earlier(" ".join(names[:2])) or ("", new)
         if asked != new and asked not in run.given:
             run.given.add(chosen := asked)
-    for key in reversed(names):
+    for key in dict.fromkeys(reversed(names)):
         run.remember(run.ids, key, chosen)
     return chosen
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import marshal
 import posix  # a guard against blocking calls may replace the functions of ``os``
 import sys
-from itertools import islice
 
 from .. import runs
-from ..lazy import TYPE_CHECKING, Any, Iterator, Lazy
+from ..lazy import TYPE_CHECKING, Any, Callable, Lazy
 from ..patching import PACKAGES, caller, locals_of
 
 if TYPE_CHECKING:
@@ -23,23 +23,27 @@ _SCHEDULERS = ("asyncio.", "concurrent.", "threading", "anyio.", "multiprocessin
 _INLINED = ("<listcomp>", "<setcomp>", "<dictcomp>")
 """From Python 3.12, comprehensions have no frame of their own."""
 _UNSTABLE = r"[0-9a-fA-F]{8}(-?[0-9a-fA-F]{4}){3}-?[0-9a-fA-F]{12}|\d{4}-\d\d-\d\d|\d\d:\d\d[\d:.]*|\d{10}[\d.]*"
+_CACHED_MAX, _CACHED_BYTES_MAX = 512, 2048
+_names: dict[object, list[str]] = {}
 
 
 def digest(value: object) -> str:
     """Returns a short digest of a value's ``repr``."""
-    from hashlib import sha256
+    import hashlib
 
-    return sha256(ascii(value).encode()).hexdigest()[:16]
+    return hashlib.sha256(ascii(value).encode()).hexdigest()[:16]
 
 
 def stable(value: Any, directory: str = "", depth: int = 2) -> object:
     """Returns the part of an argument that a re-run passes again, or None. It runs none of the agent's code."""
-    import re
-
     kind = type(value)
     if kind in (str, int, float, bool):
         if (kind is int and value.bit_length() > 64) or (kind is float and value != round(value, 4)):
             return None  # such a float is more often a time than an amount
+        if kind is bool or (kind is int and -(10**9) < value < 10**9):  # nothing in it is unstable
+            return repr(value)
+        import re
+
         if kind is str and directory and directory in value:
             value = re.sub(rf"(?<![\w./-]){re.escape(directory)}(?![\w-])", "\0", value)
         return re.sub(_UNSTABLE, "", value if kind is str else repr(value))[:512]
@@ -49,42 +53,63 @@ def stable(value: Any, directory: str = "", depth: int = 2) -> object:
     return None
 
 
-def _arguments(frame: Any, directory: str = "") -> list[object]:
-    code = frame.f_code
-    count = code.co_argcount + code.co_kwonlyargcount + bool(code.co_flags & 4) + bool(code.co_flags & 8)
-    values = locals_of(frame) if count else {}
-    return [part for name in code.co_varnames[:count] if (part := stable(values.get(name), directory))]
-
-
-def _callers(frame: Any) -> Iterator[Any]:
-    """Yields the frames that make a key. A helper without arguments is told apart by its callers."""
+def _callers(frame: Any) -> list[tuple[Any, list[object]]]:
+    """Returns the frames that make a key, with their arguments. Callers tell apart a helper without any."""
+    found: list[tuple[Any, list[object]]] = []
     in_agent = False
-    while frame is not None:
-        module = str(frame.f_globals.get("__name__"))
-        in_library = _is_library(frame)
+    while frame is not None and len(found) < 2 * FRAMES_MAX:
+        code, names = frame.f_code, frame.f_globals
+        module, in_library = str(names.get("__name__")), "-packages/" in code.co_filename
         if module.startswith(_SCHEDULERS) or (in_agent and in_library):  # a framework's arguments may vary
-            return
-        if frame.f_globals.get("__package__") not in PACKAGES and module != "subprocess":
-            yield frame
+            break
+        if names.get("__package__") not in PACKAGES and module != "subprocess":
+            count = code.co_argcount + code.co_kwonlyargcount + bool(code.co_flags & 4) + bool(code.co_flags & 8)
+            has_plain = count and code.co_name not in _INLINED  # a comprehension has only its iterator
+            arguments = [*map(_copy, map(locals_of(frame).get, code.co_varnames[:count]))] if has_plain else []
+            found.append((frame, arguments))
             in_agent = not in_library
-            if _arguments(frame):
-                return
+            if any(map(stable, arguments)):
+                break
         frame = frame.f_back
+    return found
 
 
-def _sites(frames: list[Any], directory: str) -> list[object]:
-    """Returns each frame's call site, with the values of its loop variables and arguments."""
-    found: list[object] = []
+def _sites(frame: Any) -> list[Any]:
+    """Returns the call site of each of a frame's callers, with the values of its loop variables and arguments."""
+    found: list[Any] = []
     inner: list[Any] = []
-    for frame in frames:
-        inner.append(frame)
-        if frame.f_code.co_name not in _INLINED:
+    for caller_frame, arguments in _callers(frame):
+        inner.append(caller_frame)
+        if caller_frame.f_code.co_name not in _INLINED:
             name, variables = sites.of(inner[0])
             scopes = [locals_of(each) for each in inner] if variables else []
-            values = (next((scope[each] for scope in scopes if each in scope), None) for each in variables)
-            found.append((name, [stable(each, directory) for each in values], _arguments(frame, directory)))
+            values = [next((scope[each] for scope in scopes if each in scope), None) for each in variables]
+            found.append((name, [*map(_copy, values)], arguments))
             inner = []
     return found[:FRAMES_MAX]
+
+
+def _stable_parts(values: list[object], directory: str = "") -> list[object]:
+    return [part for each in values if (part := stable(each, directory))]
+
+
+def _stable_sites(found: list[Any], directory: str) -> list[Any]:
+    return [
+        (name, [stable(each, directory) for each in values], _stable_parts(arguments, directory))
+        for name, values, arguments in found
+    ]
+
+
+def _cached(make: Callable[..., list[str]], *arguments: Any) -> list[str]:
+    """Returns the names that a function makes of plain values. A loop asks for the same ones again and again."""
+    key = make, marshal.dumps(arguments, 2)  # unlike a tuple, this tells 1 from True
+    if (names := _names.get(key)) is None:
+        names = make(*arguments)
+        if len(_names) >= _CACHED_MAX:
+            _names.clear()
+        if len(key[1]) <= _CACHED_BYTES_MAX:
+            _names[key] = names
+    return names
 
 
 class Snapshot:
@@ -108,11 +133,11 @@ def _is_library(frame: Any) -> bool:
 
 def _copy(value: Any, depth: int = 2) -> object:
     """Returns a copy of as much of a value as ``stable`` reads."""
-    if type(value) not in (list, tuple, dict):
-        return value if type(value) in PLAIN else None
+    if (kind := type(value)) not in (list, tuple, dict):
+        return value if kind in PLAIN else None
     if not depth or len(value) > 16:
         return None
-    return [_copy(each, depth - 1) for each in (value.values() if type(value) is dict else value)]
+    return [_copy(each, depth - 1) for each in list(value.values() if kind is dict else value)]
 
 
 def working_directory() -> str:
@@ -135,10 +160,14 @@ def scope_of_process(run: runs.Run) -> str:
 
 def places(frame: Any, kind: str) -> list[str]:
     """Returns the names of the code in a frame: with the values of its variables, and without them."""
-    named: list[Any] = _sites([*islice(_callers(frame), 2 * FRAMES_MAX)], working_directory())
     code = frame.f_code
     # Without the source, these are the only loop variables that are known.
     items = [*map(stable, map(locals_of(frame).get, code.co_varnames))] if code.co_name == "<genexpr>" else []
+    return _cached(_places, kind, _sites(frame), items, working_directory())
+
+
+def _places(kind: str, found: list[Any], items: list[object], directory: str) -> list[str]:
+    named = _stable_sites(found, directory)
     return [digest([kind, named, items])[:12], digest([kind, [site for site, *_ in named[:1]]])[:10]]
 
 
@@ -151,7 +180,7 @@ def next_scope(run: runs.Run) -> str:
     """Returns the scope of a child process. A tool command finds it without reading its source, which is slow."""
     if not runs.IS_COMMAND:
         return "_".join(next_keys(run))
-    frames = [(each.f_code.co_name, _arguments(each)) for each in islice(_callers(caller()), FRAMES_MAX)]
+    frames = [(each.f_code.co_name, _stable_parts(given)) for each, given in _callers(caller())[:FRAMES_MAX]]
     with runs.lock:
         place = digest(frames)
         count = run.counters[place] = run.counters.get(place, -1) + 1
@@ -164,12 +193,13 @@ def keys_at(run: runs.Run, frame: Any, directory: str) -> list[str]:
     The first key has the values as they are, and the second has them without the working directory: a path may
     come from a replayed answer or from today's checkout.
     """
-    frames = [*islice(_callers(frame), 2 * FRAMES_MAX)]
-    exact, moved = run.scope.split("_") if run.scope else ("", "")
-    places = [
-        BY_SITE + digest([exact, *_sites(frames, "")]),
-        BY_SITE + digest([moved, *_sites(frames, directory)]),
-    ]
+    exact, moved = _cached(_places_of_id, run.scope, _sites(frame), directory)
     with runs.lock:
-        run.counters.update({each: run.counters.get(each, -1) + 1 for each in places})
-        return [f"{each}-{run.counters[each]}" for each in places]
+        counters = run.counters
+        counters[exact], counters[moved] = counters.get(exact, -1) + 1, counters.get(moved, -1) + 1
+        return [f"{exact}-{counters[exact]}", f"{moved}-{counters[moved]}"]
+
+
+def _places_of_id(scope: str, found: list[Any], directory: str) -> list[str]:
+    parts = zip(scope.split("_") if scope else ("", ""), ("", directory))
+    return [BY_SITE + digest([part, *_stable_sites(found, each)]) for part, each in parts]

@@ -68,13 +68,13 @@ class Start:
     """
 
     is_thread = is_joined = False
+    producers: Sized = ()
+    _hand_over_until = 0.0
 
     def __init__(self, function: object = None) -> None:
         self.function = function
         self.frames: Callable[[], list[Any]] = list
-        self.producers: Sized = ()
-        self.future: Callable[[], Any] = lambda: None
-        self._hand_over_until = 0.0
+        self.future: Callable[[], Any] = type(None)
 
     @contextmanager
     def in_this_thread(self) -> Iterator[None]:
