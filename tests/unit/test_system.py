@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from sidecar.base.system import sockets
-from sidecar.base.system.processes import Process, descriptors
+from sidecar.base.system.processes import Family, Process, descriptors
 from sidecar.base.util import host
 from sidecar.host.agent_side import sockets as agent_sockets
 from sidecar.host.agent_side.sockets import AgentSockets, Traffic, is_outsider
@@ -25,6 +25,9 @@ def way(request, monkeypatch):
         monkeypatch.setattr(module, "PORTABLE", request.param == "portable")
     if request.param == "tables":
         monkeypatch.setattr(sockets, "_AF_NETLINK", 255)
+
+
+PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
 
 
 @pytest.fixture
@@ -79,6 +82,22 @@ def test_a_visitor_is_an_outsider_although_the_agent_or_its_proxy_uses_the_same_
     assert judge(visitor, shared_port.query)
     assert not judge(visitor, visitor), "the proxy has made this connection for the agent"
     assert not judge(shared_port.own_call)
+
+
+def test_a_family_has_its_new_members_and_not_its_ended_ones():
+    script = "read _; cat <&3 & echo $!; wait"
+    with (
+        subprocess.Popen(["/bin/cat"], stdin=subprocess.PIPE),
+        subprocess.Popen(["/bin/sh", "-c", f"exec 3<&0; {script}; echo; read _"], **PIPES) as root,
+    ):
+        family = Family(root.pid)
+        assert family.members() == set()
+        root.stdin.write(b"\n")
+        child = Process(int(root.stdout.readline()))
+        assert family.members() == family.members() == {child}
+        child.kill()
+        root.stdout.readline()
+        assert family.members() == set()
 
 
 def test_a_process_is_found_by_either_end_of_a_connection(way, connected):

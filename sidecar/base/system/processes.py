@@ -10,6 +10,7 @@ import os
 import stat
 import struct
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
@@ -25,7 +26,7 @@ ProcessError, AccessDenied, NoSuchProcess = psutil.Error, psutil.AccessDenied, p
 RUNNING, STOPPED, ZOMBIE = psutil.STATUS_RUNNING, psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE
 process_ids = psutil.pids
 
-_STATE, _START_OF_STACK, _EXIT_CODE = 0, 25, 49
+_STATE, _PARENT, _START_OF_STACK, _EXIT_CODE = 0, 1, 25, 49
 """Positions in ``stat_fields``."""
 _VARIABLE_BYTES_MAX = 128 << 10  # Linux's MAX_ARG_STRLEN
 
@@ -79,6 +80,39 @@ def descendants(roots: Iterable[Process]) -> set[Process]:
             with suppress(ProcessError):
                 found.update(root.children(recursive=True))
     return found
+
+
+class Family:
+    """Finds the descendants of one long-lived process again and again.
+
+    No other process can become its descendant, so each of those is read only once. A process is known by its id
+    and by the inode of its directory in ``/proc``, which changes when the id is used again.
+    """
+
+    def __init__(self, root: int) -> None:
+        self._root, self._others = root, set[tuple[int, int]]()
+
+    def members(self) -> set[Process]:
+        """Returns the descendants."""
+        if not HAS_PROC or self._root == 1:  # the first process adopts the orphans of any other
+            return descendants(processes_of([self._root]))
+        with os.scandir("/proc") as entries:
+            listed = {(int(entry.name), entry.inode()) for entry in entries if entry.name.isdecimal()}
+        others, children = {pid for pid, _ in listed & self._others}, defaultdict[int, list[int]](list)
+        for pid in {pid for pid, _ in listed} - others - {self._root}:
+            with suppress(OSError, IndexError):
+                children[int(stat_fields(pid)[_PARENT])].append(pid)
+        members, more = _below([self._root], children), _below([0, *others], children)
+        self._others = {each for each in listed if each[0] in others or each[0] in more}
+        return {*processes_of(members)}
+
+
+def _below(roots: list[int], children: dict[int, list[int]]) -> set[int]:
+    """Returns the descendants of some processes, and removes them from ``children``."""
+    found = [*roots]
+    for pid in found:
+        found += children.pop(pid, ())
+    return {*found[len(roots) :]}
 
 
 def with_descendants(roots: Iterable[Process]) -> set[Process]:

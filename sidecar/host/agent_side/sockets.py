@@ -154,19 +154,21 @@ def is_outsider(tree: ProcessTree, peer: tuple[str, int], front_port: int, diale
     except (OSError, ValueError) as error:
         return not dialed and getattr(error, "errno", 0) == errno.EADDRNOTAVAIL  # it is on another host
     members = tree.members(relays=True)
-    own = [each for _, each in tcp_sockets(members)]
+    if PORTABLE:
+        own = [each for _, each in tcp_sockets(members)]
+        others = [each for _, each in tcp_sockets(all_processes(), [TcpState.ESTABLISHED], port)]
+    else:
+        inodes = {each.socket_inode for process in members for each in descriptors(process.pid)} - {0}
+        others = [each for each in read_tables(TCP_TABLES, HELD_STATES) if each.inode]
+        own = [each for each in others if each.inode in inodes]
     served = {each.local.port for each in own if each.state == TcpState.LISTEN}
 
     def is_client(each: Socket) -> bool:
-        return each.local.plain() == client and each.remote.port in served
+        return each.remote.port in served and each.local.plain() == client
 
     if dialed & served or any(is_client(each) or each.remote.port == front_port for each in own):
         return False
-    if any(map(is_hidden, members)):
-        return False
-    if PORTABLE:
-        return any(is_client(each) for _, each in tcp_sockets(all_processes(), [TcpState.ESTABLISHED], port))
-    return any(each.inode and is_client(each) for each in read_tables(TCP_TABLES, HELD_STATES, port))
+    return not any(map(is_hidden, members)) and any(map(is_client, others))
 
 
 class AgentSockets:

@@ -11,10 +11,12 @@ import signal
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from functools import cache
 from typing import NamedTuple
 
 from sidecar.base.system.lineage import LAUNCH
 from sidecar.base.system.processes import (
+    Family,
     NoSuchProcess,
     Process,
     ProcessError,
@@ -32,6 +34,7 @@ RELAY = "DHP_STDIO_RELAY"
 KILL_WITHIN_S = 10.0
 """A process in uninterruptible sleep may outlast SIGKILL for any time."""
 KILL_POLL_S = 0.002
+_family_of = cache(Family)
 
 
 class ProcessTree(NamedTuple):
@@ -49,9 +52,10 @@ class ProcessTree(NamedTuple):
 
     def members(self, *, relays: bool = False) -> set[Process]:
         """Returns the processes, without the keeper. Relays and their descendants count only with ``relays``."""
-        found = descendants([Process(self.keeper)] if self.keeper else [])
         if self.keeper == os.getpid():  # the keeper's own programs stay in its group
-            found = {each for each in found if _group_of(each) != os.getpgrp()}
+            found = {each for each in _family_of(self.keeper).members() if _group_of(each) != os.getpgrp()}
+        else:
+            found = descendants([Process(self.keeper)] if self.keeper else [])
         if self.mark and not self.adopts:
             marked = {each for each in all_processes() if variable_of(each, LAUNCH).startswith(self.mark)}
             found |= marked | descendants(marked - found)
