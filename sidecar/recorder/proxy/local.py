@@ -46,9 +46,11 @@ class LocalPerformer(Performer):
 
     Attributes:
         REPLAYS_VETOES: a re-run is given the failure of a step that was forbidden to leave.
+        AWAITS_OUTCOME: False lets the agent go on while an answer is being committed. The journal is in order, so
+            the commit of the run's next intent or output covers it. If it is lost, the step is in doubt.
     """
 
-    REPLAYS_VETOES = False
+    REPLAYS_VETOES, AWAITS_OUTCOME = False, True
 
     async def run_in_agent(self) -> Answer:
         """Lets the agent carry the step out, and returns the answer that it reports.
@@ -60,7 +62,7 @@ class LocalPerformer(Performer):
         raise NotImplementedError
 
     async def confirm(self) -> None:
-        """Tells the agent that its answer is committed, so that it may act on it."""
+        """Tells the agent that it may act on its answer."""
         raise NotImplementedError
 
     async def replay_answer(self, answer: Answer) -> None:
@@ -130,7 +132,9 @@ class LocalPerformer(Performer):
         files = {} if step.run.files is None else await step.run.files.after_answer(step.call)
         step.env.observer.count("calls.recorded", int(not omitted))
         members = {"status": status, **(public or {"omitted": omitted}), **files}
-        await live.commit(live.append(outcome, members, private))
+        position = live.append(outcome, members, private)
+        if self.AWAITS_OUTCOME or not position:
+            await live.commit(position)
         request = live.pending.request
         is_waiting = not step.request.hung_up.is_set()
         live.pending.tell(on.Delivered(request, is_success=not omitted) if is_waiting else on.HungUp(request))

@@ -14,7 +14,7 @@ from bridge.advice import COLLIDES
 from sidecar.testing.processes import wait_for
 from tests.integration.databases.conftest import Database
 from tests.integration.launch.conftest import Attached
-from tests.integration.local.conftest import AGENT
+from tests.integration.local.conftest import AGENT, SLOW_S
 from tests.integration.support import commands
 from tests.matrix import both_loops, matrix
 
@@ -84,6 +84,49 @@ async def test_postgres_says_whether_an_unanswered_commit_has_happened(tasks, se
 
     numbers = await tasks.result(seen)
     assert (server.items, numbers) == (["tea", "cake"], "[1, 2]" if has_happened else "[2, 3]")
+
+
+async def test_postgres_settles_a_commit_whose_outcome_is_lost_with_the_sidecar(tasks, server):
+    server.query(SLOW_COMMIT)
+    await tasks.start()
+    with psycopg.connect(server.address, autocommit=True) as locker:
+        locker.execute("SELECT pg_advisory_lock(1)")
+        seen = tasks.run(server, ORDER, "order('tea'); note('hold'); order('cake')")
+        await wait_for(lambda: server.query(WAITING) and seen.task_id)
+        with tasks.stalled_store():
+            locker.execute("SELECT pg_advisory_unlock(1)")
+            await tasks.holding(seen)
+            await tasks.kill_sidecar()
+    assert server.items == ["tea"]
+    await tasks.stage.restart(tasks.sidecar)
+
+    async def has_ended():
+        handoff = await tasks.handoff(seen)
+        return (handoff.review or handoff.state == "completed") and handoff
+
+    assert ((await wait_for(has_ended, SLOW_S)).review, server.items) == (None, ["tea", "cake"])
+
+
+@pytest.mark.parametrize("victim", ["agent", "sidecar"])
+async def test_an_uncommitted_outcome_of_sqlite_is_lost_only_with_the_sidecar(tasks, file, victim):
+    await tasks.start()
+    with closing(sqlite3.connect(file.address, isolation_level=None)) as reader:
+        reader.execute("BEGIN").execute("SELECT * FROM orders").fetchall()
+        code = "order('tea'); note('hold'); result = order('cake')"
+        seen = tasks.run(file, ORDER.replace("connect()", "connect(timeout=600)"), code)
+        await tasks.sent(seen, 1)
+        with tasks.stalled_store():
+            reader.execute("ROLLBACK")
+            await (tasks.kill_agent(seen) if victim == "agent" else tasks.holding(seen))
+            if victim == "sidecar":
+                await tasks.kill_sidecar()
+            assert file.items == ["tea"]
+
+    if victim == "agent":
+        assert (await tasks.result(seen), file.items) == ("2", ["tea", "cake"])
+    else:
+        await tasks.stage.restart(tasks.sidecar)
+        assert ((await tasks.review(seen))["reason"], file.items) == ("unknown_effect", ["tea"])
 
 
 @pytest.mark.parametrize("decision", matrix(["--not-done", "--done"]))

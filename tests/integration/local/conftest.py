@@ -2,7 +2,9 @@
 
 import os
 import signal
+import sqlite3
 import sys
+from contextlib import closing, contextmanager
 from pathlib import Path
 from textwrap import dedent
 
@@ -11,7 +13,7 @@ import pytest
 from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
 from sidecar.testing.stage import message
-from tests.integration.launch.conftest import Launched
+from tests.integration.launch.conftest import Launched, running
 from tests.integration.support.commands import command
 
 AGENT = [sys.executable, Path(__file__).with_name("agent.py")]
@@ -51,6 +53,22 @@ class Local:
     async def kill_agent(self, *tasks):
         await self.holding(*tasks)
         os.kill(self.sidecar.notes("start")[-1]["pid"], signal.SIGKILL)
+
+    @contextmanager
+    def stalled_store(self):
+        """Keeps the sidecar from committing anything."""
+        if not self.stage.store_url.startswith("sqlite"):
+            pytest.skip("this test locks a SQLite store")
+        with closing(sqlite3.connect(self.stage.store, SLOW_S, isolation_level=None)) as store:
+            store.execute("BEGIN IMMEDIATE")
+            yield
+
+    async def kill_sidecar(self):
+        """Kills the sidecar together with its agent, as the loss of their host does."""
+        agent = self.sidecar.notes("start")[-1]["pid"]
+        self.sidecar.signal(signal.SIGKILL)
+        await self.sidecar.exited()
+        await wait_for(lambda: not running([agent]), SLOW_S)
 
     async def result(self, seen):
         await seen.ended(SLOW_S)

@@ -9,6 +9,10 @@ const runs = require('./runs.cjs');
 const [TRIES_MAX, PAUSE_MS] = [300, 100];
 const DEPTH_MAX = 6;
 const ERROR = '$error';
+const IDLE_MAX = 4;
+
+/** By path, the connections that wait for their next request. They keep no process alive. */
+const idle = new Map();
 
 /** Returns the error of a step that was not carried out. `code` is one of the proxy's refusals. */
 const refused = ({ code = 'sidecar_unavailable', message = 'dhp-sidecar does not answer' } = {}) =>
@@ -16,9 +20,10 @@ const refused = ({ code = 'sidecar_unavailable', message = 'dhp-sidecar does not
 
 class Frames {
   #lines;
+  #path;
 
-  constructor(socket) {
-    this.socket = socket;
+  constructor(socket, path) {
+    [this.socket, this.#path] = [socket, path];
     this.#lines = lines(socket);
   }
 
@@ -41,6 +46,14 @@ class Frames {
   close() {
     this.socket.end(() => this.socket.destroy());
   }
+
+  /** Keeps it for `take`, or closes it. */
+  release() {
+    const others = idle.get(this.#path) ?? [];
+    if (others.length >= IDLE_MAX || !this.socket.writable) return this.close();
+    idle.set(this.#path, [...others, this]);
+    return this.socket.unref();
+  }
 }
 
 async function* lines(socket) {
@@ -60,11 +73,23 @@ async function open(path, token) {
   for (let tries = 1; ; tries += 1) {
     const socket = proxy.send(`GET ${path} HTTP/1.1`, { 'DHP-Run': token });
     const head = await proxy.headOn(socket).catch(() => '');
-    if (/^\S+ 200/.test(head)) return new Frames(socket);
+    if (/^\S+ 200/.test(head)) return new Frames(socket, path);
     socket.destroy();
     if (head || tries === TRIES_MAX) throw refused();
     await runs.using(null, () => sleep(PAUSE_MS));
   }
+}
+
+/** Whether `take` would need no new connection. */
+const hasIdle = (path) => Boolean(idle.get(path)?.at(-1)?.socket.readable);
+
+/** Returns a connection that has been released, or a new one. Each request on it names its own run. */
+async function take(path) {
+  let frames;
+  while ((frames = idle.get(path)?.pop()) && !frames.socket.readable) frames.close();
+  frames ??= await runs.using(null, () => open(path, ''));
+  frames.socket.ref();
+  return frames;
 }
 
 /** Returns a result or an error as JSON. An error keeps its own members, as far as they are data. */
@@ -87,4 +112,4 @@ function read(data) {
   return Object.assign(new Kind(error[1]), members);
 }
 
-module.exports = { refused, open, written, read };
+module.exports = { refused, open, hasIdle, take, written, read };

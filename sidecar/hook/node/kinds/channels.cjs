@@ -8,28 +8,18 @@
 
 const frames = require('../core/frames.cjs');
 const proxy = require('../core/proxy.cjs');
-const runs = require('../core/runs.cjs');
 const { isGeneratorObject } = require('node:util').types;
 
 const PATH = '/.dhp/database';
-const IDLE_MAX = 4;
 
-/** @type {Channel[]} */
-const idle = [];
-
-/** An idle channel keeps no process alive. */
 class Channel {
-  /** @param {any} connection From `frames.open`. */
+  /** @param {any} connection From `frames.take`. */
   constructor(connection) {
     this.frames = connection;
   }
 
   static async take() {
-    let channel;
-    while ((channel = idle.pop()) && !channel.frames.socket.readable) channel.frames.close();
-    channel ??= new Channel(await runs.using(null, () => frames.open(PATH, '')));
-    channel.frames.socket.ref();
-    return channel;
+    return new Channel(await frames.take(PATH));
   }
 
   /**
@@ -56,9 +46,7 @@ class Channel {
   }
 
   release() {
-    if (idle.length >= IDLE_MAX || !this.frames.socket.writable) return this.frames.close();
-    idle.push(this);
-    return this.frames.socket.unref();
+    this.frames.release();
   }
 
   /** Tells the sidecar that the commit which it has allowed is not made. */
@@ -97,7 +85,7 @@ async function relay(number, method, request) {
  * @param {{ token: string }} request
  */
 async function offer(request) {
-  if (idle.at(-1)?.frames.socket.readable) await Channel.ask(request);
+  if (frames.hasIdle(PATH)) await Channel.ask(request);
   else await proxy.ask(PATH, request.token, JSON.stringify(request));
 }
 

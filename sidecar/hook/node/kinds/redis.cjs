@@ -313,12 +313,15 @@ class Connection {
       fresh: guarded('a Redis command', () => fresh.header(run, '', Buffer.from(given.join('\n')))) || '',
       ...(queues.size && given.some((each) => queues.has(`${each}`)) && { queue: true }),
       watched,
+      token,
     };
-    const sidecar = await frames.open('/.dhp/redis', token);
+    const sidecar = await frames.take('/.dhp/redis');
+    let isOver = false;
     try {
       sidecar.send('c', request);
       for (let live; ;) {
         const [kind, value] = await sidecar.next();
+        isOver = ['p', 'm', 'a', 'd'].includes(kind);
         if (kind === 'x') {
           const ask = () => driver.ask(value.map((/** @type {any[]} */ each) => each.map((part) => (part.bytes ? bytesOf(part) : part))));
           sidecar.send('r', this.#isInMulti ? {} : this.#outcomeOf(await runs.using(null, ask)));
@@ -330,7 +333,7 @@ class Connection {
           if (kind === 'm') drawsOf(run).readNames.set(headOf(commands[0]), true);
           return undefined;
         } else if (live || kind === 'a' || kind === 'd') { // a step that was sent keeps its replies if the sidecar is gone
-          sidecar.send('k');
+          if (kind === 'a') sidecar.send('k');
           if (kind === 'a' && value.replies) watched?.push([request.commands, value.replies]);
           this.#noteSent(commands);
           return live ?? this.#repliesIn(value);
@@ -339,7 +342,8 @@ class Connection {
         }
       }
     } finally {
-      sidecar.close();
+      if (isOver) sidecar.release();
+      else sidecar.close();
     }
   }
 }

@@ -288,7 +288,10 @@ class Conversation:
         """Opens the conversation. If the caller gives up before the function begins, it tells the sidecar."""
         self._write = write
         try:
-            write(proxy.request(self.path, self._run_token, "1.1"))
+            if self._is_accepted:  # the connection has served an earlier call
+                self._send(frames.CALL, self._request())
+            else:
+                write(proxy.request(self.path, self._run_token, "1.1"))
             yield
         except BaseException as error:
             if not self._has_begun:

@@ -4,6 +4,7 @@ The coroutines here serve blocking code too: with ``is_async=False`` they never 
 ``patching.finish`` runs them.
 """
 
+import posix
 import sys
 from _socket import IPPROTO_TCP, MSG_PEEK, TCP_NODELAY
 from contextlib import suppress
@@ -11,7 +12,9 @@ from contextlib import suppress
 from . import proxy, runs, system
 from .lazy import Any
 
-_READ_BYTES = 1 << 16
+_READ_BYTES, _IDLE_MAX = 1 << 16, 4
+_idle: "dict[tuple[int, str], list[Connection]]" = {}
+"""By process and path, because a forked child must not use its parent's."""
 
 
 def _library() -> Any:
@@ -70,13 +73,23 @@ class Connection:
             self._socket.close()
             raise
 
-    @property
-    def is_closed(self) -> bool:
-        """Whether ``close`` has been called."""
-        return self._socket.fileno() < 0
+    @staticmethod
+    def idle(path: str, *, is_async: bool) -> "Connection | None":
+        """Returns a connection that ``keep`` has kept, if there is one."""
+        with suppress(LookupError):
+            while (connection := _idle[posix.getpid(), path].pop())._is_hung_up():
+                connection.close()  # the agent has outlived that sidecar
+            connection.is_async = is_async
+            return connection
+        return None
 
-    def is_hung_up(self) -> bool:
-        """Returns whether the sidecar has closed its end. It does not wait."""
+    def keep(self, path: str) -> None:
+        """Keeps it for the next request to one of the proxy's paths, or closes it."""
+        idle = _idle.setdefault((posix.getpid(), path), [])
+        is_kept = len(idle) < _IDLE_MAX and self._socket.fileno() >= 0 and not self._unsent
+        idle.append(self) if is_kept else self.close()
+
+    def _is_hung_up(self) -> bool:
         self._socket.setblocking(False)
         try:
             return not self._socket.recv(1, MSG_PEEK)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from base64 import b64decode, b64encode
-from contextlib import closing, suppress
+from contextlib import suppress
 from hashlib import sha256
 from typing import Any
 
@@ -196,7 +196,7 @@ class Exchange(Conversation):
         arguments = [each for command in self._commands for each in command[1:]]
         queue = {"queue": True} if not _queues.keys().isdisjoint(arguments) else {}
         tags = fresh.header(self._run, "", b"\n".join(arguments)) if self._run else ""
-        return self.request | queue | {"fresh": tags}
+        return self.request | queue | {"fresh": tags, "token": self._run_token}
 
     async def carry_out(self, send: Any, *, is_async: bool) -> dict[str, Any] | None:
         """Returns the outcome, live or from a recording; None if the commands are to be sent unrecorded.
@@ -208,9 +208,19 @@ class Exchange(Conversation):
         Raises:
             CallRefused: the commands were not sent.
         """
+        idle = loops.Connection.idle(self.path, is_async=is_async)
+        connection, self._is_accepted = idle or await self._connect(is_async=is_async), idle is not None
+        try:
+            outcome = await self._converse(connection, send)
+        except BaseException:
+            connection.close()
+            raise
+        connection.keep(self.path)
+        return outcome
+
+    async def _converse(self, connection: loops.Connection, send: Any) -> dict[str, Any] | None:
         outcome: dict[str, Any] | None = None
-        connection = await self._connect(is_async=is_async)
-        with closing(connection), self.using(connection.write):
+        with self.using(connection.write):
             while True:
                 line = b""
                 with suppress(OSError):
@@ -226,9 +236,11 @@ class Exchange(Conversation):
                     return None
                 elif kind in (frames.RECORDED, frames.COMMITTED, frames.UNRECORDED):
                     self.is_replayed = self._has_begun = kind == frames.RECORDED
-                    self._send(frames.RECEIVED)
+                    if self.is_replayed:
+                        self._send(frames.RECEIVED)
                     return dict(json.loads(line[1:]) or {}) or outcome
                 elif outcome is not None:  # the sidecar is gone
+                    connection.close()
                     return outcome
                 else:
                     self.take(line)

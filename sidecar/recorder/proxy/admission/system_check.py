@@ -1,8 +1,9 @@
 """Checks the hook against the system: a write or a connection that no report explains goes to the gate.
 
-The check looks before each message and step, at the end of a turn, when a run is lost, and between those now and
-then. The system knows no task, so a finding counts for every run that has been sent its message. A report
-explains the later findings too, but those count for the reporting run again in each of its rounds.
+The check looks before each message, before each step that is not a database's, at the end of a turn, when a run is
+lost, and between those now and then. The system knows no task, so a finding counts for every run that has been
+sent its message. A report explains the later findings too, but those count for the reporting run again in each
+round.
 
 An agent that has a keeper and no hook is checked too. It reports nothing, so every finding goes to the gate.
 """
@@ -42,6 +43,7 @@ REPORTS_MAX, SERVERS_MAX = 20_000, 64
 REPORT_LASTS_S = 1.0
 """For how long a report explains a change although its run is not at work."""
 _LOCAL_KINDS = (StepKind.FUNCTION, StepKind.COMMAND, StepKind.STDIO)
+_OF_DATABASES = (StepKind.SQL, StepKind.REDIS)
 _LOOPBACK = ("127.", "localhost", "[::1]")
 _SQLITE_SUFFIX = re.compile(r"-(wal|shm|journal|mj\w+)$")
 _POSTGRES = re.compile(r"(?:sql:[^/]+:|.*/\.s\.PGSQL\.)(\d+)(?:/.*)?")
@@ -173,12 +175,18 @@ class SystemCheck:
         await asyncio.sleep(0)
         return look
 
-    async def before_step(self, request: StepRequest, begun: asyncio.Task[None] | None = None) -> StepRequest:
-        """Scans for unreported uses. If the target may write local files, the request's answer causes another."""
+    async def before_step(
+        self, request: StepRequest, begun: asyncio.Task[None] | None = None, *, is_foreign: bool = False
+    ) -> StepRequest:
+        """Scans for unreported uses. If the target may write local files, the request's answer causes another.
+
+        A database's step causes none, and nor does any other call of a foreign request. Neither begins a round.
+        """
         call = request.call
-        if call.kind is not StepKind.SQL:  # each commit to SQLite would cause a search of the directories
-            await (self.look() if begun is None else asyncio.shield(begun))
         is_local = call.kind in _LOCAL_KINDS or (call.effect and call.target.startswith(_LOOPBACK))
+        if call.kind in _OF_DATABASES or (is_foreign and not is_local):
+            return request
+        await (self.look() if begun is None else asyncio.shield(begun))
         return (
             request._replace(watch=partial(self._during, call.kind)) if self._is_active and is_local else request
         )

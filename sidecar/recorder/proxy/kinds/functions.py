@@ -65,7 +65,13 @@ class ToAgent(bytes, Enum):
 
 
 class FunctionCall(LocalPerformer):
-    """One call of a function, on its own connection. ``parent`` is as in ``Call``."""
+    """The call of a function, on its own connection. ``parent`` is as in ``Call``.
+
+    Attributes:
+        IS_LASTING: the connection then serves the process's next call.
+    """
+
+    IS_LASTING = False
 
     def __init__(self, recorder: Recorder, token: str, streams: Streams, parent: int = 0) -> None:
         self._recorder, self._token, self._parent = recorder, token, parent
@@ -77,10 +83,17 @@ class FunctionCall(LocalPerformer):
         """Answers the call. It returns when the outcome is committed, however long the function takes."""
         reading = spawn(self._read())
         try:
-            if (frame := await self._frames.get())[:1] == FromAgent.CALL:
-                await memory.reserve(memory.json_cost(frame, memory.ANSWER_COPIES))
-                with suppress(UpstreamFailed, ConnectionError):
-                    await self._answer(json.loads(frame[1:]))
+            with suppress(UpstreamFailed, ConnectionError):
+                while (frame := await self._frames.get())[:1] in (FromAgent.CALL, FromAgent.RECEIVED):
+                    if frame[:1] == FromAgent.CALL:
+                        await memory.reserve(memory.json_cost(frame, memory.ANSWER_COPIES))
+                        await self._answer(json.loads(frame[1:]))
+                        memory.current().release()
+                    if not self.IS_LASTING or (reading.done() and self._frames.empty()):
+                        return
+                    self._has_run = False
+                    if reading.done():
+                        self._hung_up.set()
         finally:
             reading.cancel()
 

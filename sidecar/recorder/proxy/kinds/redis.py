@@ -1,11 +1,13 @@
 """Redis: the performer of each command, pipeline or transaction, which the agent's own client sends.
 
-The hook connects with ``GET /.dhp/redis`` for each. ``bridge.steps.kinds.redis`` has the rules and the form of
-commands and replies. The frames are those of ``functions``, and ``COMMITTED`` may hold a substitute outcome.
+The hook connects with ``GET /.dhp/redis``, and keeps the connection. ``bridge.steps.kinds.redis`` has the rules
+and the form of commands and replies. The frames are those of ``functions``. ``COMMITTED`` may hold a substitute
+outcome.
 
-A request has the ``server`` as the client names it, the ``peer`` that it is connected to, the ``db``, the
-``commands`` and ``fresh`` values. It has a ``queue`` if the process takes jobs from one of its arguments. Between
-WATCH and EXEC it has ``watched``: the commands and the replies of each step that was replayed since WATCH.
+A request has the run's ``token``, the ``server`` as the client names it, the ``peer`` that it is connected to, the
+``db``, the ``commands`` and ``fresh`` values. It has a ``queue`` if the process takes jobs from one of its
+arguments. Between WATCH and EXEC it has ``watched``: the commands and the replies of each step that was replayed
+since WATCH.
 
 ``GO`` is true if commands of these names are always reads. The hook then sends the run's further ones by itself,
 and reports their replies as drawn values; see ``bridge.steps.kinds.value``. So those wait for no commit.
@@ -70,7 +72,8 @@ class Server:
 class RedisCall(FunctionCall):
     """One command, pipeline or transaction."""
 
-    REPLAYS_VETOES = True
+    REPLAYS_VETOES = IS_LASTING = True
+    AWAITS_OUTCOME = False
 
     def __init__(self, recorder: Recorder, token: str, streams: Streams, rules: CallRules) -> None:
         super().__init__(recorder, token, streams)
@@ -82,7 +85,9 @@ class RedisCall(FunctionCall):
         self._substitute: Json | None = None  # the outcome that the agent gets without having sent its commands
 
     async def _answer(self, asked: Json) -> None:
-        self._asked = asked
+        self._asked, self._token = asked, asked.get("token", self._token)
+        self._server, self._replies = Server(is_repeatable=False), ()
+        self._step = self._driver = self._substitute = None
         with suppress(CallRefused, StoreError):  # the recorder will meet it too
             self._server = await self._find_server()
         if self._server.is_unrecorded:

@@ -18,9 +18,9 @@ JSON. A request has an ``op``, the run's ``token``, the database's ``target`` an
 | ``parse`` | a ``text`` and ``is_sqlite``, without a run or a target | the hook's ``sql.Statement``, for Node |
 | ``commit`` | see ``_Commit`` | the recorded ``outcome``, or ``go`` |
 
-After ``go`` the hook commits, and sends ``{outcome, failed}``, or ``{unsent}`` if it has not. The last answer
-says that this is durable. A hook that is cancelled while it waits for ``go`` sends ``{unsent}`` and hangs up,
-whatever the answer was. ``next`` and ``end`` are only for a run that ``replays``.
+After ``go`` the hook commits, and sends ``{outcome, failed}``, or ``{unsent}`` if it has not. The last answer says
+that the journal has taken that. A hook that is cancelled while it waits for ``go`` sends ``{unsent}`` and hangs
+up, whatever the answer was. ``next`` and ``end`` are only for a run that ``replays``.
 Without an idle connection, Node sends ``reads`` as the body of a ``POST`` to the same path.
 """
 
@@ -456,7 +456,7 @@ class _Commit(LocalPerformer):
         go: lets the hook commit, and returns its report, or None if it has hung up.
     """
 
-    MAY_BE_NEW = True
+    MAY_BE_NEW, AWAITS_OUTCOME = True, False
 
     def __init__(
         self, config: Config, request: Json, sql: RunTransactions | None, go: Callable[[], Awaitable[Json | None]]

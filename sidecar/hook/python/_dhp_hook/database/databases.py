@@ -6,7 +6,6 @@ The coroutines here and in ``transactions`` serve blocking drivers too: see ``lo
 from __future__ import annotations
 
 import json
-import os
 from _thread import RLock
 from contextlib import suppress
 from itertools import count, groupby
@@ -30,15 +29,13 @@ else:
 BATCH_BYTES_MAX = 1 << 20
 ROW_BYTES = 100
 """About what a statement takes besides its result."""
-IDLE_MAX = 4
 SHOWN_MAX = 2000
 numbers = count()
 """Transactions are numbered as they begin."""
 
 _UNAVAILABLE = "a statement was not run, because dhp-sidecar does not answer"
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False).encode
-_idle: dict[int, list[Channel]] = {}
-"""By process, because a forked child must not use its parent's."""
+_PATH = "/.dhp/database"
 
 
 def report(run: runs.Run, target: str) -> None:
@@ -58,37 +55,28 @@ def refusal(message: str, code: str = "sidecar_unavailable") -> Exception:
     return functions.CallRefused(message, code)
 
 
+def _connect() -> Connection:
+    with suppress(OSError):
+        connection = Connection(is_async=False)
+        connection.write(proxy.request(_PATH, "", "1.1"))
+        if b" 200 " in finish(connection.read(b"\r\n\r\n")):
+            return connection
+        connection.close()
+    raise refusal(_UNAVAILABLE)
+
+
 class Channel:
     """A connection to the sidecar. Leaving its block without an error keeps it for the next request."""
 
-    def __init__(self) -> None:
-        try:
-            self._connection = Connection(is_async=False)
-            self._connection.write(proxy.request("/.dhp/database", "", "1.1"))
-            if b" 200 " not in finish(self._connection.read(b"\r\n\r\n")):
-                self.close()
-                raise ConnectionRefusedError
-        except OSError:
-            raise refusal(_UNAVAILABLE) from None
-
-    @classmethod
-    def take(cls, *, is_async: bool) -> Channel:
-        """Returns an idle channel, or a new one."""
-        try:
-            while (channel := _idle[os.getpid()].pop())._connection.is_hung_up():
-                channel.close()  # the agent has outlived that sidecar
-        except LookupError:
-            channel = cls()
-        channel._connection.is_async = is_async
-        return channel
+    def __init__(self, *, is_async: bool) -> None:
+        self._connection = Connection.idle(_PATH, is_async=is_async) or _connect()
+        self._connection.is_async = is_async
 
     def __enter__(self) -> Channel:  # noqa: PYI034
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
-        idle = _idle.setdefault(os.getpid(), [])
-        is_kept = kind is None and len(idle) < IDLE_MAX and not self._connection.is_closed
-        idle.append(self) if is_kept else self.close()
+        self._connection.keep(_PATH) if kind is None else self.close()
 
     def close(self) -> None:
         """Closes the connection."""
@@ -205,7 +193,7 @@ def send_reads(token: str, pieces: list[dict[str, Any]]) -> None:
     """Has reads journalled. If the token is in doubt, the sidecar takes them only from the one run at work."""
     statements = [*{each for piece in pieces for each in piece["shown"]}]
     # After an error they run again, and the sidecar keeps them from seeing the run's own writes.
-    with suppress(RuntimeError), Channel.take(is_async=False) as channel:
+    with suppress(RuntimeError), Channel(is_async=False) as channel:
         channel.tell({"op": "reads", "token": token, "reads": pieces, "statements": statements})
         finish(channel.answer())
 

@@ -98,7 +98,7 @@ class Share:
 
     async def ask(self, driver: Driver, operation: str, **members: Any) -> dict[str, Any]:
         """Returns the sidecar's answer to such a request."""
-        with Channel.take(is_async=driver.is_async) as channel:
+        with Channel(is_async=driver.is_async) as channel:
             channel.tell(self.request(operation, **members))
             return await channel.answer()
 

@@ -471,7 +471,7 @@ class Link:
         return value
 
     async def _script(self, share: Share, entry: Entry, operation: Operation) -> Any:
-        with Channel.take(is_async=operation.is_async) as channel:
+        with Channel(is_async=operation.is_async) as channel:
             if "go" not in (answer := await _ask_to_commit(channel, share.commit_request("direct", {}))):
                 await self._bring_back(share, entry, operation)
                 outcome = json.loads(answer["outcome"] or "{}")
@@ -691,7 +691,7 @@ class Link:
             going, is_done = [], False
             try:
                 for share in shares:
-                    channel = stack.enter_context(Channel.take(is_async=driver.is_async))
+                    channel = stack.enter_context(Channel(is_async=driver.is_async))
                     request = share.commit_request("replayed" if share.held else "live", {} if share.held else xid)
                     request["sharers"] = [each.token for each in shares]
                     if "go" in (answer := await _ask_to_commit(channel, request)):
