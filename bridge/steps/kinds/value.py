@@ -21,7 +21,7 @@ An entry with none of them says that a process of this run has taken that proces
 
 Reports travel in a call's ``DHP-Fresh`` header: ``drawn``, the ``secrets`` to redact, and ``exact`` if clock
 readings count in effects. The rest go to ``POST /.dhp/values`` before the agent writes a response or starts a
-program.
+program. The readings before a response may also take a channel without answers.
 A ciphertext's digest is a value with the key ``cipher:DIGEST``. Before a re-run gets another ciphertext
 without a new nonce, its hook posts ``encrypts``. An empty answer withholds it.
 """

@@ -165,7 +165,8 @@ class Endpoints:
             answer = await exchange(envelope.by_name.get("dhp-run", ""), request)
         except StoreError as error:
             raise Refusal(503, "store_unavailable", f"the journal is not available: {error}") from None
-        await self._finish(answer)
+        is_taken = "follows" in answer and self._proxy.readings_path
+        await self._finish(answer | ({"channel": self._proxy.readings_path} if is_taken else {}))
 
     async def _hear_jvm(self, target: str, envelope: Envelope) -> None:
         """Takes a JVM's report. With 204, the JVM makes the call as it would alone."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import replace
 from functools import partial
@@ -135,7 +135,7 @@ class Recorder:
             http = http_of(request)
             await resumed.relay(http.request, http.send, http.reply)
         elif call.api is not Api.CREDENTIAL and attribution.foreign.covers(request):
-            request = await self.gate.system.before_step(request, look)
+            request = await self.gate.system.before_step(request, look, is_foreign=True)
             await secret_reuse.of_unknown_run(self.steps.secrets, (), "", request).forward()
         elif call.exemption:
             use = Use(Verb.SENT, f"a request to {call.target} ({call.exemption})", [Fact.PROTOCOL])
@@ -365,6 +365,14 @@ class Recorder:
         except (CallRefused, StoreError) as error:
             log.warning("a re-run makes new ids, because the recorded ones cannot be read: %s", error)
         return {}
+
+    def record_readings(self, readings: Mapping[tuple[str, str], Json]) -> None:
+        """Journals the result of ``ReadingChannel.take``."""
+        for (token, process), clocks in readings.items():
+            run, report = self.attribution.active(token), Report.parse({"process": process, "clocks": clocks})
+            with suppress(CallRefused):  # the run is lost, and so is its output
+                if run is not None and report is not None:
+                    self._values(self.steps.journal(run)).record(report, may_wait=True)
 
     async def exchange_values(self, token: str, request: Json) -> Json:
         """Journals a hook's report of draws, and returns the values of earlier runs for the request's ``scope``.

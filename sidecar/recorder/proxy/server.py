@@ -47,6 +47,7 @@ from sidecar.recorder.proxy.outbound.dialer import Dialer
 from sidecar.recorder.proxy.outbound.trust import Trust
 from sidecar.recorder.proxy.outbound.upstream import BUSY_ANSWERS, UpstreamClient
 from sidecar.recorder.proxy.port import ProxyPort
+from sidecar.recorder.proxy.readings import ReadingChannel
 from sidecar.recorder.proxy.recorder import Recorder
 from sidecar.recorder.proxy.routes import DIRECT, Destination, Origin, Refusal, refuse_web_pages, split_target
 
@@ -75,6 +76,9 @@ class ProxyServer(ProxyPort):
         if self._stand_ins is not None:
             accept = partial(self._accept, partial(self._serve_command, recorder))
             servers.append(await serve_at(self._stand_ins, accept))
+        channel = None if self._readings is None else ReadingChannel(self._readings)
+        if channel is not None:
+            recorder.steps.before_output = lambda: recorder.record_readings(channel.take())
         log.info(
             "recording the agent's calls at http://127.0.0.1:%d", record.port,
             extra={"record_port": record.port, "routes": ",".join(record.upstreams()), "hosts": record.hosts},
@@ -82,6 +86,9 @@ class ProxyServer(ProxyPort):
         try:
             await asyncio.Event().wait()
         finally:
+            if channel is not None:
+                recorder.steps.before_output = lambda: None
+                channel.close()
             for server in servers:
                 server.close()
             await cancel_and_wait(*self._connections)

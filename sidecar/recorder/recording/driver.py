@@ -193,6 +193,7 @@ class StepDrivers:
         secrets: the drawn secrets that have been replayed to runs.
         change_counters: the change counters of SQLite files, by their identities.
         adopted: in a test, the members that replace those of a copied intent, by task and call. None removes one.
+        before_output: journals the readings that hooks have sent without waiting. The proxy sets it.
     """
 
     def __init__(
@@ -203,6 +204,7 @@ class StepDrivers:
         self.secrets, self.agent_side = ProcessSecrets(), env.agent_side
         self.change_counters = BoundedDict[str, ChangeCounter](RUNS_KEPT)
         self.adopted: dict[tuple[str, int], Json] = {}
+        self.before_output: Callable[[], None] = lambda: None
         self._commands = BoundedDict[str, RunCommands](RUNS_KEPT)
         self._replaced_ids = BoundedDict[str, set[str]](RUNS_KEPT)
 

@@ -53,7 +53,7 @@ class ValueJournal:
             self._journal.append(self._values.body(process))
         return {"process": process, "values": values, "longest_wait_ms": self._values.waits_of(process).longest_ms}
 
-    def record(self, report: Report, call: Call | None = None) -> None:
+    def record(self, report: Report, call: Call | None = None, *, may_wait: bool = False) -> None:
         """Appends a report's entries. The commit of the intent or the output that follows covers them."""
         run, waits = self._run, []
         if report.waits:
@@ -62,7 +62,7 @@ class ValueJournal:
         for body, private in (
             self._values.record(report, call, run.conversation.previous, waits) if run.journal is not None else ()
         ):
-            self._journal.append(body, private)
+            self._journal.append(body, private, may_wait=may_wait)
 
     def pace(self, process: str, pending: Collection[str], progress: Progress, *, is_idle: bool) -> Json:
         """Returns ``Waits.rests`` and ``Waits.held``. If ``rests`` is None, the hook never asks again."""

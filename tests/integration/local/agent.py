@@ -1,6 +1,6 @@
 """An A2A agent that runs each message as Python code: ``agent.py DIRECTORY``. Its answer is ``repr(result)``.
 
-The code may ``await``, and may use the names of this module.
+The code may ``await``, and may use the names of this module, and ``send`` an event with the task's ``ids``.
 """
 
 import ast
@@ -40,8 +40,8 @@ def post(url, body):
         return answer.read().decode()
 
 
-def evaluate(source):
-    names = dict(globals())
+def evaluate(source, **given):
+    names = globals() | given
     try:
         if inspect.iscoroutine(
             waiting := eval(compile(source, "task.py", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)
@@ -80,14 +80,19 @@ class Agent(BaseHTTPRequestHandler):
             self.wfile.write(json.dumps({**envelope, "error": {"code": -32001, "message": "unknown"}}).encode())
             return
         self.begin("text/event-stream")
-        for event in self.work(call["params"]["message"]["parts"][0]["text"]):
+
+        def send(event):
             self.wfile.write(f"data: {json.dumps({**envelope, 'result': event})}\n\n".encode())
 
-    def work(self, source):
+        for event in self.work(call["params"]["message"]["parts"][0]["text"], send):
+            send(event)
+
+    def work(self, source, send):
         task, context = os.urandom(16).hex(), str(uuid.uuid1(1))
         ids = {"taskId": task, "contextId": context}
         yield {"task": {"id": task, "contextId": context, "status": {"state": "TASK_STATE_WORKING"}}}
-        yield {"artifactUpdate": {**ids, "artifact": {"artifactId": "a", "parts": [{"text": evaluate(source)}]}}}
+        text = evaluate(source, send=send, ids=ids)
+        yield {"artifactUpdate": {**ids, "artifact": {"artifactId": "a", "parts": [{"text": text}]}}}
         yield {"statusUpdate": {**ids, "status": {"state": "TASK_STATE_COMPLETED"}}}
 
     def begin(self, content_type):

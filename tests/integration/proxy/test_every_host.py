@@ -70,7 +70,7 @@ class CompanyProxy(Handler):
 class Notes:
     def __init__(self):
         self.calls, self.idle, self.replays = [], False, False
-        self.attribution = self.gate = self.connections = self
+        self.attribution = self.gate = self.connections = self.steps = self
 
     async def handle(self, request, send, reply):
         self.calls.append(request)

@@ -1,6 +1,7 @@
 // The sidecar's proxy: its address, the hosts that it records, and the hook's requests to it.
 'use strict';
 
+const { closeSync, openSync, writeSync } = require('node:fs');
 const { Socket } = require('node:net');
 
 const { connect } = Socket.prototype; // before it is patched
@@ -14,6 +15,7 @@ const OFFLINE = Boolean(process.env.DHP_PROXY_OFFLINE);
 /** Names the tool command that this process is part of, if any. */
 const COMMAND = process.env.DHP_HOOK_COMMAND;
 const NOTES_MAX = 100;
+const ADDRESS_BYTES_MAX = 100;
 /** Longer than the sidecar waits for its store. A dead sidecar closes the connection. */
 const TIMEOUT_MS = 660_000;
 
@@ -128,6 +130,39 @@ function report(path, members, token) {
   return { error: Object.assign(new Error(message), { code: 'EPERM' }) };
 }
 
+let channel;
+
+/** Connects at once. A path that is too long for an address is reached through its open directory. */
+function connectTo(path) {
+  const [socket, at] = [new Socket().on('error', () => {}), path.lastIndexOf('/')];
+  if (Buffer.byteLength(path) <= ADDRESS_BYTES_MAX) return connect.call(socket, { path });
+  try {
+    const directory = openSync(path.slice(0, at));
+    connect.call(socket, { path: `/proc/self/fd/${directory}${path.slice(at)}` });
+    closeSync(directory);
+    return socket;
+  } catch {
+    return socket.destroy();
+  }
+}
+
+/**
+ * Returns a function that writes a line without waiting, and returns whether the sidecar has all of it; see
+ * `sidecar/recorder/proxy/readings.py`. A line that is cut off does not spoil the next.
+ */
+function openChannel(path) {
+  if (!channel || channel.destroyed) channel = connectTo(path).unref();
+  const socket = channel;
+  return (line) => {
+    try {
+      return writeSync(socket._handle.fd, `\n${line}\n`) === Buffer.byteLength(line) + 2;
+    } catch (error) {
+      if (error.code !== 'EAGAIN') socket.destroy();
+      return false;
+    }
+  };
+}
+
 const noted = new Set();
 
 /**
@@ -213,6 +248,7 @@ module.exports = {
   askNow,
   callNow,
   report,
+  openChannel,
   note,
   open,
 };

@@ -7,7 +7,7 @@
 const { createHash, randomBytes } = require('node:crypto');
 const { askerOf } = require('./askers.cjs');
 const occurrences = require('./occurrences.cjs');
-const { guarded } = require('../core/patching.cjs');
+const { guarded, memoized } = require('../core/patching.cjs');
 const proxy = require('../core/proxy.cjs');
 const runs = require('../core/runs.cjs');
 const sites = require('./sites.cjs');
@@ -39,7 +39,8 @@ const { now } = Date;
 const { bigint: nanoseconds } = process.hrtime;
 const lineOf = (frame) => `${frame.getFileName()}:${frame.getPosition()}`;
 const withoutCount = (key) => key.slice(0, key.lastIndexOf('-'));
-const digest = (value) => createHash('sha256').update(JSON.stringify(value)).digest('hex').slice(0, 12);
+const digestOfText = memoized((text) => createHash('sha256').update(text).digest('hex').slice(0, 12));
+const digest = (value) => digestOfText(JSON.stringify(value));
 
 /** Returns the file of a frame's code, or its module in a bundle; undefined if a bundle does not say. */
 function moduleOf(frame) {
@@ -83,6 +84,11 @@ class Draws {
   stream;
   /** The keys of the libraries' new ids that no call has had yet, by their text. */
   #unsentIds = new Map();
+  /** The readings that the channel has taken, which confirms nothing. */
+  #appended = new Map();
+  /** Writes to the channel of a sidecar that has taken one of this run's reports. */
+  #append;
+  #channelPath;
   #run;
   #started = `${(BigInt(now()) * 1_000_000n + (nanoseconds() % 1_000_000n)).toString(16).padStart(16, '0')}${randomBytes(2).toString('hex')}`;
   #process = '';
@@ -230,6 +236,7 @@ class Draws {
 
   #read(text) {
     const answer = text?.startsWith('{') ? JSON.parse(text) : {};
+    this.#channelPath = answer.channel;
     this.#follows &&= answer.follows ?? true;
     this.#isBehind = answer.is_behind ?? this.#isBehind;
     if (text) this.#tries = 'follows' in answer ? 0 : this.#tries + 1;
@@ -336,7 +343,7 @@ class Draws {
 
   /** Returns the readings that the sidecar has not confirmed. */
   readings() {
-    return this.ticks.size ? new Map([...this.clocks, ...this.ticks]) : this.clocks;
+    return this.ticks.size || this.#appended.size ? new Map([...this.#appended, ...this.clocks, ...this.ticks]) : this.clocks;
   }
 
   /** Notes a draw that was not replayed. */
@@ -408,14 +415,28 @@ class Draws {
     const [secrets] = unsent.length ? occurrences.secretsIn(unsent, output.content, '', Buffer.alloc(0)) : [{}];
     const asked = output.isQuestion ? occurrences.inQuestion(this.#run, this.sources, output.content) : [];
     for (const [key, value] of asked) this.note(key, value);
-    if (this.flush(secrets)) for (const each of unsent) each.isReported = secrets.secrets.has(each.key);
+    if (!secrets.secrets?.size && !output.isQuestion && this.#appendReadings()) return;
+    if (!this.flush(secrets)) return;
+    for (const each of unsent) each.isReported = secrets.secrets.has(each.key);
+    if (this.#channelPath) this.#append = runs.using(null, () => proxy.openChannel(this.#channelPath));
+  }
+
+  /** Sends the new draws without waiting, if all are readings. Returns whether that has worked. */
+  #appendReadings() {
+    if (!this.#append || this.values.size) return false;
+    const readings = [...this.clocks, ...this.ticks];
+    const line = JSON.stringify({ token: this.#run.token, process: this.process, clocks: Object.fromEntries(readings) });
+    if (readings.length && (line.length > HEADER_BYTES_MAX || !this.#append(line))) return false;
+    for (const [key, value] of readings) this.#appended.set(key, value);
+    for (const each of [this.clocks, this.ticks]) each.clear();
+    return true;
   }
 
   /** Sends the unconfirmed draws to the sidecar, and returns whether it has them. It blocks. */
   flush(secrets = {}) {
     const report = this.#report(secrets);
     if (report && !('follows' in this.#ask(report))) return false;
-    for (const each of [this.clocks, this.ticks, this.values]) each.clear();
+    for (const each of [this.clocks, this.ticks, this.values, this.#appended]) each.clear();
     this.#replyBytes = 0;
     if (report?.waits) this.waits.confirm(report.waits);
     this.ids = new Map([...this.ids].slice(-IDS_KEPT));

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import _socket
+import posix
 from binascii import b2a_base64
 
 from . import variables
@@ -12,6 +13,8 @@ TIMEOUT_S = 660
 """Longer than the sidecar waits for its store. A dead sidecar closes the connection."""
 Socket = _socket.socket
 """Tests replace the class in the ``socket`` module."""
+CHANNEL, _ADDRESS_BYTES_MAX = "/dhp-readings.sock", 100
+_channels: dict[str, Channel] = {}
 CERTIFICATE = rb"-----BEGIN [A-Z ]*CERTIFICATE-----[^-]+-----END [A-Z ]*CERTIFICATE-----"
 
 
@@ -101,6 +104,40 @@ def fetch(path: str, token: str = "", body: bytes = b"") -> bytes:
     finally:
         connection.close()
     return answer.partition(b"\r\n\r\n")[2]
+
+
+class Channel(Socket):
+    """A connection that takes lines without an answer; see ``sidecar/recorder/proxy/readings.py``."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(_socket.AF_UNIX)
+        self.setblocking(False)
+        self.is_open = False
+        try:
+            directory = posix.open(path.removesuffix(CHANNEL), posix.O_RDONLY | getattr(posix, "O_PATH", 0))
+        except OSError:
+            return
+        is_short = len(path.encode(errors="replace")) <= _ADDRESS_BYTES_MAX
+        self.is_open = not self.connect_ex(path if is_short else f"/proc/self/fd/{directory}{CHANNEL}")
+        posix.close(directory)
+
+    def __del__(self) -> None:
+        self.close()
+
+    def append(self, line: bytes) -> bool:
+        """Returns whether the sidecar has the whole line. One that is cut off does not spoil the next."""
+        try:
+            return self.send(b"\n%b\n" % line, getattr(_socket, "MSG_NOSIGNAL", 0)) == len(line) + 2
+        except OSError as error:
+            self.is_open = isinstance(error, BlockingIOError)
+            return False
+
+
+def channel(path: str) -> Channel:
+    """Returns this process's channel, which is a new one if the last has been closed."""
+    if path not in _channels or not _channels[path].is_open:
+        _channels[path] = Channel(path)
+    return _channels[path]
 
 
 def notify(path: str, name: str, text: str, token: str = "", **more: str) -> bytes:

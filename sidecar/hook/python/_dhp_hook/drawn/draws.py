@@ -71,6 +71,9 @@ class Draws:
         self.clocks: dict[str, Any] = {}
         self.values: dict[str, Any] = {}
         self.ticks: dict[str, Any] = {}
+        self._appended: dict[str, Any] = {}  # the readings that the channel has taken, which confirms nothing
+        self._channel: proxy.Channel | None = None  # to a sidecar that has taken one of this run's reports
+        self._channel_path = ""
         self.clock: Any = None
         self.waits: Any = None
         self.calls = self.longest_wait_ms = self._reply_bytes = 0
@@ -192,6 +195,7 @@ class Draws:
             answer = dict(json.loads(proxy.fetch("/.dhp/values", self._run.token, json.dumps(request).encode())))
         except (OSError, ValueError):
             return {}
+        self._channel_path = answer.get("channel", "")
         self._follows &= answer.get("follows", True)
         self._is_behind = answer.get("is_behind", self._is_behind)
         self._tries = 0 if "follows" in answer else self._tries + 1
@@ -277,7 +281,7 @@ class Draws:
     def readings(self) -> "dict[str, Any]":
         """Returns the readings that the sidecar has not confirmed."""
         with self._lock:
-            return self.clocks | self.ticks
+            return self._appended | self.clocks | self.ticks
 
     # --- ciphers ----------------------------------------------------------------------------------------------
 
@@ -328,7 +332,7 @@ class Draws:
         may_occur = self.secrets or (varying and self.sources)
         secrets, texts = occurrences.secrets_in(self.secrets, text, headers, body) if may_occur else ({}, [])
         reached = occurrences.sources_of(self.sources, varying) if may_occur else {}
-        has_draws = self.clocks or self.values or self.ticks or self.waits
+        has_draws = self.clocks or self.values or self.ticks or self._appended or self.waits
         if has_draws and len(json.dumps(self._report())) > HEADER_BYTES_MAX:
             self.flush()
         report = self._report(**secrets, reached=reached, left=self._left_in(text))
@@ -371,9 +375,27 @@ class Draws:
         if output.is_question:
             for key, value in occurrences.in_question(self._run, self.sources, output.content).items():
                 self.note(key, value)
+        if not any(secrets.values()) and not output.is_question and self._append_readings():
+            return
         if self.flush(secrets):
             for each in unsent:
                 each.is_reported |= each.key in secrets["secrets"]
+            self._channel = proxy.channel(self._channel_path) if self._channel_path else None
+
+    def _append_readings(self) -> bool:
+        """Sends the new draws without waiting, if all are readings. Returns whether that has worked."""
+        import json
+
+        with self._lock:
+            if self._channel is None or self.values:
+                return False
+            if new := self.clocks | self.ticks:
+                line = json.dumps({"token": self._run.token, "process": self.process, "clocks": new}).encode()
+                if len(line) > HEADER_BYTES_MAX or not self._channel.append(line):
+                    return False
+                self._appended |= new
+                self.ticks, self.clocks = {}, {}
+        return True
 
     def flush(self, secrets: "dict[str, Any] | None" = None) -> bool:
         """Sends the unconfirmed draws to the sidecar, and returns whether it has them. It blocks."""
@@ -386,6 +408,7 @@ class Draws:
             self.ids = dict([*self.ids.items()][-IDS_KEPT:])
             self._reported = {*self.ids.values()}
             self._run.index_ids({each.replace("-", "") for each in self.ids})
+            self._appended = {}
             self.ticks, self.clocks, self.values = {}, {}, {}  # last, because ``has_news`` takes no lock
         return True
 

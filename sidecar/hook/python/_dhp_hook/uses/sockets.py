@@ -95,4 +95,7 @@ def _is_foreign(address: Any) -> bool:
     if not address or type(address) not in (tuple, str, bytes):
         return False
     is_in_function = (run := runs.current()) is not None and run.token.startswith("fn")
-    return not (is_in_function or (type(address) is tuple and proxy.is_at(*address[:2])))
+    is_sidecars = (
+        proxy.is_at(*address[:2]) if type(address) is tuple else os.fsdecode(address).endswith(proxy.CHANNEL)
+    )
+    return not (is_in_function or is_sidecars)
