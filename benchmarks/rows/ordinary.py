@@ -26,6 +26,7 @@ from tests.frameworks.environments import node_modules, python_of
 from tests.integration.redis.conftest import Server, Shop
 from tests.integration.support.origin import origin
 
+_SCRIPT = ROOT.joinpath("benchmarks", "rows", "work", "ordinary.mjs")
 TRIES, FILE_BYTES, SMOKE_COUNT = 3, 50_000_000, 250
 LEAST_S = 0.001
 """A smaller difference from an empty task is noise."""
@@ -63,7 +64,7 @@ def _command(rig: Rig, language: str) -> list[str]:
     if language == "Python":
         return [str(python_of("redis")), "-m", "benchmarks.rows.work.ordinary"]
     (rig.files / "node_modules").symlink_to(node_modules(ROOT / "tests/generator/node_packages").resolve())
-    return [str(shutil.which("node")), str(shutil.copy(ROOT / "benchmarks/rows/work/ordinary.mjs", rig.files))]
+    return [str(shutil.which("node")), str(shutil.copy(_SCRIPT, rig.files))]
 
 
 async def start(rig: Rig, language: str) -> float:
