@@ -184,7 +184,7 @@ class ContainerRig(Rig):
             "sidecar", ["--user=0", files, f"--volume={self._name}:/dhp", IMAGES["sidecar"], *arguments], {}, probe
         )
         await wait_for(sidecar.lines)
-        needed = {sys.base_prefix, sys.prefix, str(ROOT), str(CACHE.resolve())}
+        needed = {sys.base_prefix, sys.prefix, str(ROOT), *([str(CACHE.resolve())] if CACHE.exists() else [])}
         needed.update(word for word in self.command if word.endswith("/node"))
         mounts = [f"--volume={each}:{each}:ro" for each in needed]
         mounts += [f"--volume={self._name}:/dhp:ro", files]
