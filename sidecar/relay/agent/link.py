@@ -147,7 +147,7 @@ class HttpAgentLink(AgentMonitor):
             headers: the client's end-to-end headers, including ``A2A-Extensions``.
             unary: the parameters of the client's SendMessage call; None if the client asked for a stream.
             relayed: the client's own request, which is sent unless the agent lacks its version or its method.
-            needs_events: a webhook waits for each event, so a stream is tried even for a blocking call.
+            needs_events: a stream is tried even for a blocking call, as a webhook needs.
         """
         task_headers = TaskHeaders.wrap(headers)
         if (view := await self._view_for(task_headers)) is None or (chosen := self.chosen) is None:

@@ -93,7 +93,7 @@ async def test_a_sidecar_that_lost_its_fence_cancels_its_run_when_a_review_begin
 
 
 async def test_a_run_whose_sidecar_is_restarted_may_retry_its_effects_without_doubling_them(stage, upstream):
-    async with puppet_behind_sidecar(stage, upstream.url, failpoints="call.after_commit=kill:4") as (
+    async with puppet_behind_sidecar(stage, upstream.url, failpoints="call.after_commit=kill:6") as (
         agent,
         sidecar,
     ):
