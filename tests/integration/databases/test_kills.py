@@ -112,7 +112,7 @@ async def test_an_uncommitted_outcome_of_sqlite_is_lost_only_with_the_sidecar(ta
     await tasks.start()
     with closing(sqlite3.connect(file.address, isolation_level=None)) as reader:
         reader.execute("BEGIN").execute("SELECT * FROM orders").fetchall()
-        code = "order('tea'); note('hold'); result = order('cake')"
+        code = "order('tea'); hold(); result = order('cake')"
         seen = tasks.run(file, ORDER.replace("connect()", "connect(timeout=600)"), code)
         await tasks.sent(seen, 1)
         with tasks.stalled_store():
