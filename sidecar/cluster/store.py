@@ -212,6 +212,10 @@ class MemberReads:
         """Like ``keys``, from enough members to miss no committed row."""
         return await self.remote.keys(key_hash, await self._local.keys(key_hash), certain=True)
 
+    async def own_keys(self, key_hash: str) -> list[KeyRow]:
+        """Like ``keys``, from the local store alone."""
+        return await self._local.keys(key_hash)
+
     async def list_tasks(self, query: ListQuery, caller: Caller, body_max: int | None = None) -> ViewPage:
         """Returns one page of a caller's tasks, from the local store if it holds all tasks."""
         if not self.remote.is_sharded:
@@ -385,7 +389,7 @@ class ClusterStore:
         self.cached_entries = policy.cached_entries
         self.view = policy.view
         self.handoff_row = policy.handoff_row
-        self.keys, self.all_keys = policy.keys, policy.all_keys
+        self.keys, self.all_keys, self.own_keys = policy.keys, policy.all_keys, policy.own_keys
         self.list_tasks = policy.list_tasks
         self.open_handoffs = policy.open_handoffs
         self.handoffs_at_work = policy.handoffs_at_work

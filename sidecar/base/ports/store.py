@@ -129,6 +129,10 @@ class TaskCatalog(EntryReader, Protocol):
         """Like ``keys``, but raises StoreUnavailable if replicas that do not answer may have the only row."""
         ...
 
+    async def own_keys(self, key_hash: str) -> list[KeyRow]:
+        """Like ``keys``, but asks no other host."""
+        ...
+
 
 class WorkScan(EntryReader, Protocol):
     """Also finds the handoffs that have not ended."""

@@ -175,7 +175,10 @@ class TaskNames:
         try:
             if len(task) < UNIQUE_ID_CHARACTERS and not await self._is_alone():
                 return False  # another sidecar's agent may count its tasks too, and be at the same number
-            return not await self._store.all_keys(key) and await self._store.handoff_row(journal_id(task)) is None
+            if await self._store.own_keys(key):  # a host that is stalled must not delay every new task
+                return False
+            is_derived = as_uuid(task)[12:13] == "8"  # the UUID version of a journal's id
+            return not is_derived or await self._store.handoff_row(task) is None
         except StoreError:
             return False
 

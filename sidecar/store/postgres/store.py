@@ -58,7 +58,7 @@ class PostgresInspector:
         self.handoff_row = threaded(self._reads.handoff_row)
         self.open_handoffs = threaded(self._reads.open_handoffs)
         self.handoffs_at_work = threaded(self._reads.handoffs_at_work)
-        self.keys = self.all_keys = threaded(self._reads.keys)
+        self.keys = self.all_keys = self.own_keys = threaded(self._reads.keys)
         self.list_tasks = threaded(self._reads.list_tasks)
         self.task_ids, self.named_keys = threaded(self._reads.task_ids), threaded(self._reads.named_keys)
         self.callers = threaded(self._reads.callers)

@@ -229,6 +229,8 @@ class Reads:
         """Returns ``keys``: one store misses none."""
         return await self.keys(key_hash)
 
+    own_keys = all_keys
+
     async def keys(self, key_hash: str) -> list[KeyRow]:
         """Returns the last ``KEYS_MAX`` dispatches under a message key, oldest generation first.
 

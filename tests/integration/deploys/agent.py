@@ -17,7 +17,7 @@ QUESTION = "May I pay?"
 AMOUNT = 10
 DIRECTORY, URL = Path(sys.argv[1]), sys.argv[2]
 LOG = os.open(DIRECTORY / "notes.log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
-CONTEXTS, TASKS = {}, set()
+CONTEXTS, CONTEXT_OF, TASKS = {}, {}, set()
 
 
 def note(what):
@@ -85,6 +85,7 @@ class Agent(BaseHTTPRequestHandler):
     def events(self, message):
         task, context = (message.get(name) or str(uuid.uuid1(1)) for name in ("taskId", "contextId"))
         TASKS.add(task)
+        context = CONTEXT_OF.setdefault(task, context)
         yield {"task": {"id": task, "contextId": context, "status": {"state": "TASK_STATE_WORKING"}}}
         (messages := CONTEXTS.setdefault(context, [])).append(
             {"role": "user", "content": message["parts"][0]["text"]}
