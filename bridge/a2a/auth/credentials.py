@@ -93,7 +93,7 @@ def find(headers: Mapping[str, str], declared: Collection[str] = ()) -> Pairs:
 def differ_only_in_proofs(first: Pairs, later: Pairs) -> bool:
     """Returns whether two requests may be one caller's, who signs or pays for each of them anew."""
     has_same_names = [name for name, _ in first] == [name for name, _ in later]
-    changed = {*first} ^ {*later}
+    changed = sorted({*first} ^ {*later})
     kinds = (f"{value.partition(' ')[0]} scheme" if name == "authorization" else name for name, value in changed)
     return has_same_names and all(map(_PROOF.search, kinds))
 

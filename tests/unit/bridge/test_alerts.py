@@ -6,8 +6,10 @@ from bridge.lifecycle.alerts import chat_message
 
 CONSOLE = "http://localhost:8472/console"
 
+TASK = "0f3a5c1e-7700-4000-8000-000000000000"
 
-def texts(kind, body, task="0f3a5c1e-77", console=CONSOLE):
+
+def texts(kind, body, task=TASK, console=CONSOLE):
     message = chat_message(
         task, Entry(7, NO_FENCE, kind, 0, "", "", "", None if body is None else write(body)), console
     )
@@ -20,8 +22,8 @@ def test_users_text_is_escaped_and_only_in_plain_text():
     typed = "<!channel> <@U1> <http://a.example|click> *b* @here &lt;\n\u202eReason: none"
     effects = [{"step": "call-1", "call": typed}, {"step": "pay"}]
     text, marked, plain = texts(Kind.REVIEW, {"reason": "unknown_effect", "detail": "D", "effects": effects})
-    assert text == f"Task 0f3a5c1e waits for a review. {CONSOLE}/tasks/0f3a5c1e-77"
-    assert marked == f"Task 0f3a5c1e waits for a review. <{CONSOLE}/tasks/0f3a5c1e-77|Open it in the console>"
+    assert text == f"Task 0f3a5c1e waits for a review. {CONSOLE}/tasks/{TASK}"
+    assert marked == f"Task 0f3a5c1e waits for a review. <{CONSOLE}/tasks/{TASK}|Open it in the console>"
     assert plain.splitlines() == [
         "Reason: unknown_effect",
         "D",

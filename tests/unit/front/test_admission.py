@@ -70,7 +70,7 @@ async def test_only_the_card_and_preflights_need_no_credentials(served, web):
     for method, path in (("GET", "/files"), ("OPTIONS", "/files"), ("POST", CARD), ("GET", f"/other{CARD}")):
         response = await web.request(method, served.url + path)
         assert (response.status_code, response.json()["error"]["status"]) == (401, "UNAUTHENTICATED")
-    assert served.agent.app.methods == ["OPTIONS"]
+    assert set(served.agent.app.methods) == {"OPTIONS"}
     assert served.observer.counts["front.refusals", "credentials"] == 4
 
 

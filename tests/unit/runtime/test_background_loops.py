@@ -37,6 +37,10 @@ class World:
         self.counted: list[str] = []
         self.enough = asyncio.Event()
         self.config = SimpleNamespace(
+            store=SimpleNamespace(remote=False),
+            peer_urls=(),
+            join="",
+            program="p",
             lease=SimpleNamespace(ttl_ms=40, margin_ms=10),
             name="n",
             group="",

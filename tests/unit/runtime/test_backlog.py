@@ -24,6 +24,7 @@ def parts_with(length, **options):
     store = MagicMock(
         queue_size=AsyncMock(return_value=QueueSize(length, 1)),
         handoff_row=AsyncMock(return_value=MagicMock(state=State.RUNNING)),
+        value_names=AsyncMock(return_value=[]),
     )
     return Parts(store, **options)
 

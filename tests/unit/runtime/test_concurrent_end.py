@@ -99,7 +99,7 @@ def tasks_of(there: Elsewhere) -> RuntimeTaskService:
     )
     return RuntimeTaskService(
         env, lease, parts.peers, there, parts.hub, credentials, ownership=there, bypass=None, reading=reading,
-        receivers=receivers, access=access, intake=intake, forwarder=None, agent=parts.agent, bindings=None,
+        receivers=receivers, access=access, intake=intake, forwarder=MagicMock(), agent=parts.agent, bindings=None,
     )  # fmt: skip
 
 
