@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
+from bridge.a2a.protocol.dialect import V03, V10
 from bridge.a2a.protocol.routes import ROUTE
 from bridge.calls.identity.attribution import AFTER_HEADER, RERUN_HEADER, RUN_HEADER
 from sidecar.base.config.options import is_loopback
@@ -17,7 +18,7 @@ from sidecar.relay.front.asgi import Scope, client_address, header
 from sidecar.relay.front.auth import gateways
 from sidecar.relay.front.errors import unavailable
 from sidecar.relay.front.quotas import Quotas
-from sidecar.relay.front.request import PRINCIPAL, QUOTA, WITHHELD
+from sidecar.relay.front.request import PRINCIPAL, QUOTA, WITHHELD, version_in_query
 from sidecar.relay.front.settings import FrontSettings
 
 _CALLER, _GATEWAY = CALLER.encode(), gateways.HEADER.encode()
@@ -73,6 +74,8 @@ class Admission:
             scope["headers"] = [*scope["headers"], (b"x-forwarded-for", address.encode())]
         if scope.get("scheme") == "https" and header(scope, b"x-forwarded-proto") is None:
             scope["headers"] = [*scope["headers"], (b"x-forwarded-proto", b"https")]
+        if (version := version_in_query(scope)) in (V03, V10) and header(scope, b"a2a-version") is None:
+            scope["headers"] = [*scope["headers"], (b"a2a-version", version.encode())]
         quota = scope[QUOTA] = self._quotas.for_caller(caller)
         quota.request()
 

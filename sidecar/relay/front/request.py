@@ -51,7 +51,7 @@ def check_version(scope: Scope, version: str = V10) -> None:
     Raises:
         A2AFault: VersionNotSupported.
     """
-    declared, in_query = header(scope, b"a2a-version"), _version_in_query(scope)
+    declared, in_query = header(scope, b"a2a-version"), version_in_query(scope)
     if (declared or "").strip() or in_query:
         effective_version(declared, in_query, (version,))
 
@@ -88,14 +88,13 @@ class Arrival:
         scope, caller = self.at_agent, call.caller
         path, query = scope.get("raw_path") or quote(scope["path"]).encode(), scope["query_string"]
         target = (path + b"?" + query if query else path).decode("latin-1")
-        own = own_headers(scope)
-        if version := _version_in_query(scope):  # A2A allows it there, and the SDK reads only the header
-            own.setdefault("a2a-version", version)
         return replace(
             call,
             caller=replace(caller, tenant=tenant_at(caller.tenant, self.place)) if self.place else caller,
             headers={**call.headers, ROUTE: str(route)},
-            request=ClientRequest(scope["method"], target, own, body) if scope["method"] != "HEAD" else None,
+            request=ClientRequest(scope["method"], target, own_headers(scope), body)
+            if scope["method"] != "HEAD"
+            else None,
             pass_on=partial(self.proxy, body) if self.may_proxy(route.binding, route.version) else None,
         )
 
@@ -181,7 +180,8 @@ def keep_alive(call: Call, usual_s: float) -> tuple[float, Headers]:
     return seconds or inf, [(b"preference-applied", b"dhp-keep-alive=%d" % seconds)]
 
 
-def _version_in_query(scope: Scope) -> str | None:
+def version_in_query(scope: Scope) -> str | None:
+    """Returns the ``A2A-Version`` parameter. A2A allows it in place of the header, which the SDK needs."""
     wanted = VERSION_HEADER.lower()
     return next((value for name, value in query_of(scope) if value and name.lower() == wanted), None)
 

@@ -487,6 +487,10 @@ class TaskAgentClient(StoredHeaders):
         if relay.run.shown.begun or not (event := next(filter(task_id_of, events), None)):
             return
         task, context = task_id_of(event), context_id_of(event)
+        inputs = self._handoff.dispatched["intent"]["inputs"]
+        if "task" in event and (inputs.get("configuration") or {}).get("historyLength") == 0:
+            # Other clients may ask for the history that this one has declined.
+            event["task"].setdefault("history", [inputs["message"] | {"taskId": task, "contextId": context}])
         # Earlier turns and files are kept by the client's context, also for an agent that ignores it.
         config = self._env.config
         is_kept = config.saves_files or (config.restores and self._handoff.dispatched.get("context"))

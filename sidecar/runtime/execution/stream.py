@@ -257,7 +257,10 @@ class TurnStream:
         """Returns the agent's Task if it shows the end of the turn; None if ``last`` is that Task."""
         ids, has_result, state = self._relay.ids, self._turn.has_result, state_of(last) or COMPLETED
         agent_task = self._task_of(last)
-        if not agent_task or (has_result and "task" in last):
+        handoff = self._journal.handoff
+        asked = handoff.inputs[-1] if handoff.inputs else handoff.dispatched["intent"]["inputs"]
+        is_whole = has_result and "task" in last and "historyLength" not in (asked.get("configuration") or ())
+        if not agent_task or is_whole:
             return None
         try:
             # The history grows with each turn, and is not used while answers are replayed.

@@ -16,7 +16,7 @@ from sidecar.recorder.proxy.kinds.transactions import DatabaseSession, take_read
 
 with mock.patch.object(sys, "path", [*sys.path, str(Path(hook.__file__).with_name("python"))]):
     from _dhp_hook import runs
-    from _dhp_hook.database import databases, drivers, transactions
+    from _dhp_hook.database import databases, drivers, statements, transactions
 
 _current = ContextVar("hook")
 
@@ -178,7 +178,11 @@ class Hook:
     @staticmethod
     @contextmanager
     def installed():
-        with mock.patch.object(databases.Channel, "take", Channel):
+        with (
+            mock.patch.object(databases, "Channel", Channel),
+            mock.patch.object(transactions, "Channel", Channel),
+            mock.patch.object(statements, "Channel", Channel),
+        ):
             yield
 
     async def connect(self, node):
