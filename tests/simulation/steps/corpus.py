@@ -73,7 +73,7 @@ async def redis(world, outcome, command=("INCR", "visits"), **members):
         'x[["INFO","server"]]': ['r{"replies":["run_id:abc"]}'],
         'x[["INFO","server"],': ['r{"replies":["run_id:abc",[-1,1,"356a192b7913b04c",-1,"counter",[]]]}'],
     }
-    hook = Hook(["c" + json.dumps(asked)], replies | {"g": [outcome], "d": [], "a": ["k"]})
+    hook = Hook(["c" + json.dumps(asked)], replies | {"g": [outcome], "d": [""], "a": ["k", ""]})
     await RedisCall(world.recorder, "token", (hook.reader, hook), CallRules()).serve()
     return [each for each in hook.heard if not each.startswith("x")]
 
