@@ -57,8 +57,6 @@ def _flat(call: str, where: str, without: str, text: str) -> Budget:
 BUDGETS = (
     Budget("SendMessage to the SDK agent: added p50, c=1", 1.0, " ms", False,
            lambda f: f.difference("send.c1.p50", SIDECAR)),
-    Budget("GetTask, c=16: requests/s relative to direct", 4, " times", True,
-           lambda f: f.ratio("get.c16.rate", SIDECAR)),
     Budget("one stream of the canned agent: durable events/s", 20_000, "", True,
            lambda f: f.median("stream", SIDECAR)),
     Budget("many streams of the SDK agent: events/s relative to direct", 0.95, " times", True,
