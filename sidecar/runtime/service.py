@@ -56,7 +56,7 @@ class RuntimeTaskService:
         self._store, self._hub, self._credentials = store, hub, credentials
         self._ownership, self._bypass, self._queries, self.receivers = ownership, bypass, reading, receivers
         self._access, self._intake, self._forwarder = access, intake, forwarder
-        self._bindings, self.run_ids = bindings, agent.run_ids
+        self._bindings, self._link, self.run_ids = bindings, agent.link, agent.run_ids
         self.tail, self.judges_answer = hub.tail, forwarder.judges_answer
         self.get = reading.get
         self.holder = reading.holder
@@ -128,10 +128,17 @@ class RuntimeTaskService:
         self._env.observer.count("bypassed")
 
     async def bypassing(self, caller: Caller, headers: Mapping[str, str]) -> UnjournalledTaskService | None:
-        """Returns the same operations for one request about a task without a journal; None at a gateway."""
+        """Returns the same operations for one request about a task without a journal; None at a gateway.
+
+        Only the agent can answer such a request, so it waits for one that is being restarted.
+        """
         if self._env.config.gateway:  # bad credentials must get the same answer as for a task that exists
             await self._access.check_credentials(caller.tenant, headers)
             return None
+        agent, now = self._env.config.agent, self._env.clock.monotonic
+        until = now() + (agent.hang_limit_s if self._env.is_supervised else agent.absent_timeout_s)
+        while not self._link.ready and now() < until:  # noqa: ASYNC110 - readiness has no event
+            await asyncio.sleep(MOMENT_S)
         return self._bypass.service(self.receivers, caller, headers)
 
     async def send(self, call: SendCall, tap: ResponseTap | None = None) -> AcceptedMessage:

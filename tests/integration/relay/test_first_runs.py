@@ -273,6 +273,16 @@ async def test_the_agent_answers_for_a_task_without_a_journal(stage: Stage):
         assert last_of(answered) == (task["id"], COMPLETED)
 
 
+async def test_a_request_about_an_unknown_task_waits_for_a_restarting_agent(stage: Stage):
+    async with Shop() as shop:
+        sidecar = await started(stage, shop, agent__absent_timeout_s=60)
+        async with shop.down():
+            await wait_for(lambda: stage.reasons(sidecar))
+            asked = asyncio.ensure_future(stage.task(sidecar, "unknown"))
+            await wait_for(lambda: stage.metric(sidecar, "front_requests"))
+        assert (await asked)["error"]["code"] == NOT_FOUND["code"]
+
+
 async def test_a_restarted_sidecar_finds_the_run_of_a_blocking_call(stage: Stage):
     async with Shop() as shop:
         sidecar, said = await started(stage, shop), message("hold")
