@@ -45,7 +45,8 @@ async def test_erasing_a_task_leaves_the_next_prompt_whole_and_the_last_takes_th
         second = await ask(202)
     assert 180_000 < size <= shared_bytes() < 1.5 * size
     entries = await stage.journal(second)
-    outputs = [Handoff.fold(second, journal).output for journal in (entries, [*map(unloaded, entries)])]
+    own_id = (await stage.handoff(second)).task_id
+    outputs = [Handoff.fold(own_id, journal).output for journal in (entries, [*map(unloaded, entries)])]
     assert outputs[0] == outputs[1] > 180_000  # a task's limit counts its passages
     await erase(first)
     step = next(entry.seq for entry in entries if is_passage(entry)) - 1

@@ -5,7 +5,6 @@ import signal
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
 from tests.frameworks.environments import python_of
 from tests.integration.gate.test_rounds import rounds
@@ -44,7 +43,7 @@ async def test_a_kill_of_the_agent_loses_no_outcome_that_awaits_its_commit(local
         assert not shop.seen
 
     async def has_stopped():
-        handoff = Handoff.fold(seen.task_id, await local.stage.journal(seen.task_id))
+        handoff = await local.stage.handoff(seen.task_id)
         return handoff.review or handoff.state == "completed"
 
     assert await wait_for(has_stopped, SLOW_S) is True

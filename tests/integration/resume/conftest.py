@@ -112,7 +112,9 @@ class Shop(Local):
 
     async def open(self, text, context="c", **ids):
         """Sends a message, and returns the id of its task at once."""
-        seen = self.stage.stream(self.sidecar, "SendStreamingMessage", message(text, contextId=context, **ids))
+        login = {name: value for name, value in self.stage.web.headers.items() if name == "authorization"}
+        params = message(text, contextId=context, **ids)
+        seen = self.stage.stream(self.sidecar, "SendStreamingMessage", params, **login)
         return await wait_for(lambda: seen.task_id, what="the application, which only streams, names the task")
 
     async def answer(self, task, *, after=""):
