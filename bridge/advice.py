@@ -517,6 +517,15 @@ CASES: Final[Mapping[str, Case]] = {
         _RECORD_USES,
         subject="the task, which repeats its interrupted tool",
     ),
+    "unrecorded/burst": Case(
+        MAY_RUN,
+        "The sidecar ended while the agent {use} in a burst. The last of those writes may be missing from the "
+        "journal, and a re-run would make them again.",
+        "Look there for writes after the last one in dhp-sidecar calls. Undo those that must not happen twice.",
+        _REPEAT,
+        "If a repeat does no harm, {declaration}.",
+        subject="the task, which may repeat its last writes",
+    ),
     "unrecorded/signed": Case(
         MAY_RUN,
         "In a finished tool the agent {use}, which is not recorded. A resume would skip that tool, but the "

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from bridge.calls.stored.ledger import CallPhase
+from bridge.calls.stored.ledger import BURST, CallPhase
 from bridge.entries import BoundBody, ReviewBody
 from bridge.lifecycle import answered
 
@@ -150,7 +150,7 @@ class Coverage:
     def on_resolved(self, review: ReviewBody) -> None:
         """Applies the end of a review. Any other review of a run without a sign has come before its message."""
         self.is_unconfirmed = False
-        if review.get("reason") == UNRECORDED:
+        if review.get("reason") == UNRECORDED and review.get("cause") != BURST:
             self.has_gap |= "unobserved" in review
             self.unreviewed, self.has_unreviewed_gap = set(), False
 

@@ -404,7 +404,8 @@ def _on_review(handoff: Handoff, _: Entry, body: ReviewBody) -> None:
 
 def _on_resolved(handoff: Handoff, _: Entry, body: ResolvedBody) -> None:
     if handoff.calls is not None:
-        handoff.calls.settle(decisions(body), (handoff.review or {}).get("reason", ""))
+        review = handoff.review or {}
+        handoff.calls.settle(decisions(body), review.get("reason", ""), str(review.get("cause")))
     if handoff.review is not None:
         handoff.coverage.on_resolved(handoff.review)
         handoff.sender.on_resolved(handoff.review)

@@ -131,6 +131,11 @@ class Requested(RequestInput):
 
 
 @dataclass(frozen=True, slots=True)
+class Begun(RequestInput):
+    """The agent has begun a step without asking, as a run that has no recordings may in a burst."""
+
+
+@dataclass(frozen=True, slots=True)
 class Escalating(RequestInput):
     """A live step that was repeatable is about to have an effect. This request is decided like a new effect."""
 

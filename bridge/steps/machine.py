@@ -508,6 +508,12 @@ class Machine:
 
     # --- live steps -------------------------------------------------------------------------------------------
 
+    def _on_begun(self, event: on.Begun, facts: Facts) -> Actions:
+        request = event.request
+        intent = self.history.intent(self._task, facts.position, request.step, "", None)
+        request.phase, request.own, request.asked_ms = Phase.SENT, Recording.of(Intent.of(intent)), facts.now_ms
+        yield do.Send(request, intent)
+
     def _on_finished(self, event: on.Finished, facts: Facts) -> Actions:
         request, own, members, outcome = event.request, _own(event.request), event.members, event.outcome
         own.in_flight, marks = False, dict[str, object]({"encloses": own.encloses} if own.encloses else {})
@@ -637,6 +643,7 @@ TABLE: Final[dict[tuple[Phase | None, type[on.Input]], Callable[[Machine, Any, F
     (None, on.Timer): Machine._on_timer,
     (None, on.Output): Machine._on_output,
     (Phase.NEW, on.Requested): Machine._on_requested,
+    (Phase.NEW, on.Begun): Machine._on_begun,
     (Phase.NEW, on.Escalating): Machine._on_escalating,
     (Phase.NEW, on.Suspected): Machine._on_suspected,
     (Phase.NEW, on.TurnEnding): Machine._on_turn_ending,

@@ -301,6 +301,7 @@ _ABOUT_FILES: dict[str, Callable[[Json], str]] = {
     "doubt": lambda body: f"{body.get('of', 'files')}: in doubt: {body['reason']}",
     "mark": lambda _: "session: noted before the framework changes it",
     "exempt": lambda body: f"exempt: {', '.join(dict.fromkeys(rule for rule, _, _ in body['uses']))}",
+    "burst": lambda _: "database: a burst of writes has ended",
     "memory": lambda _: "session: in the agent's memory",
     "closed": lambda body: f"MCP session: closed at {body['target']}",
     "grant": lambda body: f"a token's refresh {'is sent' if body['grant']['is_open'] else 'has ended'}",

@@ -41,6 +41,7 @@ may hold a secret are encrypted together in ``sealed``. ``bodies`` has the membe
 - ``values``: random values and clock readings; see ``bridge.steps.kinds.value``. It is about no call.
 - ``resume``: the next run resumes from the model's transcript; see ``bridge.resume.plan``. About no call.
 - ``books``: the places of the application's bookkeeping; see ``bridge.resume.bookkeeping``. About no call.
+- ``burst``: the journal has all writes of that ``burst``. An intent that names one has opened it. About no call.
 - ``format``: the entries that follow need a reader of this format.
 - ``fork``: the entries that ``bridge.forks.copies`` describes follow (``copying``), or are complete.
 - ``decided``: among those, the ``effects`` of an operator's resolution.
@@ -78,6 +79,8 @@ SECRET_SHARED: Final = "secret_shared"  # noqa: S105
 """The reason and the step of such a review if the secret was replayed to another task."""
 STORED_SESSION: Final = "stored_session"
 """The reason of a review of a framework's session that cannot be set back, and its only step."""
+BURST: Final = "burst"
+"""The cause of a review of the writes that a sidecar's death may have kept from the journal."""
 FILES_TARGET: Final = "--workspace"
 """Stands for the files among the targets that a sidecar must record to run a task again."""
 MISSES_KEPT: Final = 20
@@ -133,6 +136,7 @@ class CallPhase(StrEnum):
     DECIDED = "decided"
     RESUME = "resume"
     BOOKS = "books"
+    BURST = "burst"
 
 
 def check_format(number: int) -> None:
@@ -198,6 +202,7 @@ class CallLedger:
         stores: the databases of those tables, and the servers to which the agent has kept a connection.
         before_loop: the verb and the name of each use from before the first model call that offers tools.
         used_in_round: the names in ``outside`` that were journalled after the last model call.
+        bursts: the targets of each burst whose end is not journalled, and which may have had further writes.
         is_copying: the task is a fork that lacks some of its original's entries, and so must not run.
     """
 
@@ -235,6 +240,7 @@ class CallLedger:
     used_in_round: set[str] = field(default_factory=set, kw_only=True)
     before_loop: set[tuple[str, str]] = field(default_factory=set, kw_only=True)
     stores: set[str] = field(default_factory=set, kw_only=True)
+    bursts: dict[str, set[str]] = field(default_factory=dict, kw_only=True)
     _asked: Json | None = None  # the review that a plan has asked for
     _is_planned: bool = False  # a plan has found that no resume skips ``unattributed``
     _is_fork: bool = False
@@ -298,6 +304,8 @@ class CallLedger:
             self._note_use(body)
         elif phase in (CallPhase.RESUME, CallPhase.BOOKS):
             self._note_resume(body)
+        elif phase == CallPhase.BURST:
+            self.bursts.pop(body["burst"], None)
         elif phase == CallPhase.GRANT:
             self.grants.add(body["grant"]["name"])
         elif phase == CallPhase.QUESTION:
@@ -405,6 +413,8 @@ class CallLedger:
             self.unsettled[step] = self._explained(step, body)
         if intent.effect in ("once", "idempotent"):
             self.affected.add(intent.target)
+        if intent.effect == "once" and "burst" in body:
+            self.bursts.setdefault(body["burst"], set()).add(intent.target)
         if intent.child is not None:
             child = {"step": step, "number": intent.call, "call": intent.label, "task": "", "state": ""}
             self.children[step] = self.children.get(step, child) | {"group": intent.child["group"]}
@@ -437,13 +447,15 @@ class CallLedger:
         """Notes a checkpoint. A re-run resumes there, and does not make the calls before it."""
         self.unattributed.clear()
 
-    def settle(self, effects: Iterable[Mapping[str, Any]], reason: str = "") -> None:
+    def settle(self, effects: Iterable[Mapping[str, Any]], reason: str = "", cause: str = "") -> None:
         """Applies the effects of a ``resolved`` entry, which ends a review that had this reason."""
         for each in effects:
             self.unsettled.pop(each["step"], None)
             self.unattributed.pop(each["step"], None)
         if reason == NOT_RECORDED_HERE:
             self.affected.clear()
+        if cause == BURST:
+            self.bursts.clear()
         self._asked, self._is_planned = None, False
 
     @property
@@ -463,6 +475,9 @@ class CallLedger:
             reasons = {each["reason"] for each in effects}
             reason = reasons.pop() if len(reasons) == 1 else UNKNOWN_EFFECT
             return described({"reason": reason, "effects": effects} | ({"fork": True} if self._is_fork else {}))
+        if rerun and (targets := sorted(set().union(*self.bursts.values()))):
+            use = f"wrote to {', '.join(targets)}"
+            return described({"reason": "unrecorded", "cause": BURST, "use": use, "places": targets})
         if self._asked is not None:
             return self._asked
         if rerun and (targets := sorted(each for each in self.affected if not records(each))):

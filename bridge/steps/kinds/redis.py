@@ -115,6 +115,16 @@ class CommandTable:
         is_plain = self._row(command) is _items(self._rows.get(name_of(command)))
         return is_plain and self.is_read(command) and not name_of(command).startswith("XREAD")
 
+    def writes_of_one_key(self) -> list[str]:
+        """Returns the names of the known writes whose only key is their first argument, and which never block."""
+        rows = ((name, _items(row)) for name, row in self._rows.items())
+        return [
+            name
+            for name, row in rows
+            if row[3:6] == [1, 1, 1] and "write" in _items(row[2])
+            if not any(flag in _items(row[2]) for flag in ("movablekeys", "blocking"))
+        ]
+
     def key_questions(self, commands: Iterable[Command]) -> list[Command]:
         """Returns the commands that ask for the keys of those writes whose keys have no fixed places."""
         return [["COMMAND", "GETKEYS", *command] for command in commands if self._keys_of(command) is None]

@@ -367,6 +367,8 @@ class Transactions:
             self._bypassed[body["bypassed"]] = position
         for call in () if "copied" in body else body.get("lost", ()):
             self._writes[call].is_lost = True
+        for found in () if "copied" in body else filter(None, map(self._writes.get, body.get("counted", ()))):
+            found.counter = body["counter"]
 
     def end_loading(self, begins_at: int) -> None:
         """Forgets what precedes the point at which the run begins, and lets no doubtful write be sent again."""

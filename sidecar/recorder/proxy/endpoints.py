@@ -50,6 +50,7 @@ class Endpoints:
 
     async def answer(self, method: str, target: str, envelope: Envelope, *, is_admitted: bool) -> bool:
         """Answers a request. Returns False, and reads nothing, if its path is not one of the proxy's own."""
+        self._recorder.steps.catch_up()
         if method == "POST" and is_admitted:
             return await self._take_upload(target, envelope)
         (path, _, query), certificate = target.partition("?"), self._proxy.credentials.certificate
@@ -146,6 +147,11 @@ class Endpoints:
         elif target == "/.dhp/database":
             body = await read_body(self._connection.body(), envelope, READS_BYTES_MAX, None)
             await take_reads(self._proxy.config, self._recorder, json.loads(body))
+            await self._finish({})
+        elif target == "/.dhp/burst":
+            self._recorder.bursts.take(
+                None, await read_body(self._connection.body(), envelope, READS_BYTES_MAX, None)
+            )
             await self._finish({})
         elif target in ("/.dhp/values", "/.dhp/session"):
             await self._exchange(target, envelope)

@@ -69,6 +69,10 @@ class LocalPerformer(Performer):
         """Gives the agent a recorded answer instead. It raises as ``Performer.replay`` does."""
         raise NotImplementedError
 
+    def answer_in(self, report: Json) -> Answer:
+        """Returns the answer in the hook's report of a write in a burst. Only a database's steps have one."""
+        raise NotImplementedError
+
     def members_of(self, call: Call, answer: Answer, *, has_secret: bool) -> tuple[Json, Json]:
         """Returns the members that store an answer: those in clear, and those to encrypt."""
         return stored_local_answer(call, answer.content, answer.content_type, has_secret=has_secret)
@@ -114,30 +118,52 @@ class LocalPerformer(Performer):
         async with request.watch():
             return _shown(await self.run_in_agent(), request.on_answer)
 
+    def note_report(self, live: LiveStep, report: Json) -> None:
+        """Appends the outcome of a write in a burst."""
+        if "interrupted" in report:
+            live.pending.tell(on.HungUp(live.pending.request))
+            live.append(Outcome.UNKNOWN, {"reason": HUNG_UP})
+            return
+        answer = self.answer_in(report)
+        has_secret = live.has_secret(answer.content, answer.content_type)
+        outcome, members, private = self._entry_of(live.step, answer, has_secret=has_secret)
+        live.append(outcome, members, private, may_wait=True)
+        if outcome is Outcome.ANSWERED:
+            live.pending.tell(on.Delivered(live.pending.request, is_success="omitted" not in members))
+
     async def _record(self, live: LiveStep, answer: Answer) -> None:
         """Commits an answer, or the failure that it stands for."""
-        step, (content, content_type, status, omitted, is_complete) = live.step, answer
-        await memory.reserve(memory.ANSWER_COPIES * len(content))
-        public, private = Json(), Json()
-        if not (omitted := omitted or TOO_LARGE * (len(content) > step.env.config.record.answer_bytes_max)):
-            has_secret = await live.find_secret(content, content_type)
-            public, private = self.members_of(step.call, answer, has_secret=has_secret)
-        outcome, members = rules_of(step.call).outcome(status), Json()
-        if not (is_complete or omitted):
-            outcome, members = Outcome.UNKNOWN, {"reason": "incomplete answer"}
+        step = live.step
+        await memory.reserve(memory.ANSWER_COPIES * len(answer.content))
+        has_secret = not _why_omitted(step, answer) and await live.find_secret(answer.content, answer.content_type)
+        outcome, members, private = self._entry_of(step, answer, has_secret=has_secret)
         if outcome is not Outcome.ANSWERED:
-            members |= {"status": status} | ({} if omitted else {"ends": Ending.RETURNED, **public})
             await live.commit(live.append(outcome, *await live.failure(members, private)))
             return
-        files = {} if step.run.files is None else await step.run.files.after_answer(step.call)
-        step.env.observer.count("calls.recorded", int(not omitted))
-        members = {"status": status, **(public or {"omitted": omitted}), **files}
+        members |= {} if step.run.files is None else await step.run.files.after_answer(step.call)
         position = live.append(outcome, members, private)
         if self.AWAITS_OUTCOME or not position:
             await live.commit(position)
-        request = live.pending.request
+        request, is_stored = live.pending.request, "omitted" not in members
         is_waiting = not step.request.hung_up.is_set()
-        live.pending.tell(on.Delivered(request, is_success=not omitted) if is_waiting else on.HungUp(request))
+        live.pending.tell(on.Delivered(request, is_success=is_stored) if is_waiting else on.HungUp(request))
+
+    def _entry_of(self, step: OpenStep, answer: Answer, *, has_secret: bool) -> tuple[Outcome, Json, Json]:
+        """Returns an answer's outcome, its entry's members in clear, and those to encrypt."""
+        omitted = _why_omitted(step, answer)
+        public, private = ({}, {}) if omitted else self.members_of(step.call, answer, has_secret=has_secret)
+        outcome, members = rules_of(step.call).outcome(answer.status), Json()
+        if not (answer.is_complete or omitted):
+            outcome, members = Outcome.UNKNOWN, {"reason": "incomplete answer"}
+        members["status"] = answer.status
+        if outcome is not Outcome.ANSWERED:
+            return outcome, members | ({} if omitted else {"ends": Ending.RETURNED, **public}), private
+        step.env.observer.count("calls.recorded", int(not omitted))
+        return outcome, members | (public or {"omitted": omitted}), private
+
+
+def _why_omitted(step: OpenStep, answer: Answer) -> str:
+    return answer.omitted or TOO_LARGE * (len(answer.content) > step.env.config.record.answer_bytes_max)
 
 
 def _shown(answer: Answer, on_answer: Callable[[str], None] | None) -> Answer:

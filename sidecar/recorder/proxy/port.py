@@ -17,7 +17,7 @@ from sidecar.base.net.server import bind
 from sidecar.base.util.unix_sockets import listen_at
 from sidecar.host.agent_side.client import AgentSideClient
 from sidecar.host.agent_side.shells import interpreter
-from sidecar.recorder.proxy import readings
+from sidecar.recorder.proxy import channel
 from sidecar.recorder.proxy.commands.service import Commands
 from sidecar.recorder.proxy.inbound import handshake
 from sidecar.recorder.proxy.inbound.addresses import Addresses
@@ -40,7 +40,7 @@ class ProxyPort:
         processes: those of such an agent.
         may_serve: until it is set, clients wait. An agent that has outlived the last sidecar may have a lost run.
         commands: the agent's, if they are recorded.
-        readings_path: where such an agent finds the ``ReadingChannel``, or "".
+        readings_path: where such an agent finds the ``Channel``, or "".
         has_named_functions: a Python hook has looked for the functions of ``record.functions``.
 
     Raises:
@@ -60,8 +60,8 @@ class ProxyPort:
         shared = config.attach_path if attach else self.credentials.directory
         if config.records(COMMANDS) and not config.observes:
             self._stand_ins = listen_at(shared / COMMANDS_SOCKET)
-        self._readings = listen_at(shared / readings.SOCKET) if self.private else None
-        self.readings_path = str(shared / readings.SOCKET) if self.private else ""
+        self._readings = listen_at(shared / channel.SOCKET) if self.private else None
+        self.readings_path = str(shared / channel.SOCKET) if self.private else ""
         if not attach:
             self.may_serve.set()
         self._set_routes(self._routes_for(env), Dialer(self.record.port))
@@ -89,7 +89,7 @@ class ProxyPort:
 
     async def attach(self, place: Place, env: Mapping[str, str]) -> dict[str, str]:
         """Like ``agent_environment``, for the agent of a keeper that has just attached."""
-        self.credentials.agent_directory, self.readings_path = place.files, str(place.shared / readings.SOCKET)
+        self.credentials.agent_directory, self.readings_path = place.files, str(place.shared / channel.SOCKET)
         terms = self._terms(env)
         # Its processes outlive the sidecar, and must use nothing unreported meanwhile.
         return self._use(terms, await self.side.ask(prepare, terms, place, env)) | {"DHP_PROXY_STRICT": "1"}

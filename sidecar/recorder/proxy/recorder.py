@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import replace
 from functools import partial
@@ -32,6 +32,7 @@ from sidecar.host.agent_side.tree import KILL_WITHIN_S
 from sidecar.recorder.proxy.admission.attribution import Attribution, Origin, ambiguous
 from sidecar.recorder.proxy.admission.gate import Gate
 from sidecar.recorder.proxy.admission.sessions import StoredSessions
+from sidecar.recorder.proxy.bursts import Bursts
 from sidecar.recorder.proxy.connections import Connections
 from sidecar.recorder.proxy.http.exchange import SharedHttpState
 from sidecar.recorder.proxy.http.mcp_lists import McpLists
@@ -95,6 +96,7 @@ class Recorder:
         self.connections = Connections(env, attribution, steps, self._shared.children.sidecars)
         self.mcp = McpSessions(self._shared, store, attribution, steps)
         self._second_runners = SecondRunners(env, attribution, steps)
+        self.bursts = Bursts(attribution, steps)
         self._lists = McpLists(store, link.endpoint)
         self._refreshes = Refreshes(env, store, sender, attribution, steps, self.parser.principals)
 
@@ -117,6 +119,7 @@ class Recorder:
             ConnectionError: the agent has hung up.
         """
         earlier = caller_hung_up.set(request.hung_up)
+        self.steps.catch_up()
         try:
             await self._admit(request, look)
         except CallRefused as refusal:
@@ -274,6 +277,8 @@ class Recorder:
     async def _answer_step(self, run: Run, request: StepRequest) -> None:
         journal, close = self.steps.journal(run, request.hung_up), run.open_call(request.hung_up)
         run.uses.note_call(request.call)
+        if request.call.kind not in (StepKind.SQL, StepKind.REDIS):
+            run.close_burst()
         try:
             driver = await self.steps.of(journal)
             if run.journal is None and _is_warm_up(run, request, driver.history):
@@ -366,13 +371,12 @@ class Recorder:
             log.warning("a re-run makes new ids, because the recorded ones cannot be read: %s", error)
         return {}
 
-    def record_readings(self, readings: Mapping[tuple[str, str], Json]) -> None:
-        """Journals the result of ``ReadingChannel.take``."""
-        for (token, process), clocks in readings.items():
-            run, report = self.attribution.active(token), Report.parse({"process": process, "clocks": clocks})
-            with suppress(CallRefused):  # the run is lost, and so is its output
-                if run is not None and report is not None:
-                    self._values(self.steps.journal(run)).record(report, may_wait=True)
+    def record_readings(self, token: str, process: str, clocks: Json) -> None:
+        """Journals the clock readings that have come on the channel."""
+        run, report = self.attribution.active(token), Report.parse({"process": process, "clocks": clocks})
+        with suppress(CallRefused):  # the run is lost, and so is its output
+            if run is not None and report is not None:
+                self._values(self.steps.journal(run)).record(report, may_wait=True)
 
     async def exchange_values(self, token: str, request: Json) -> Json:
         """Journals a hook's report of draws, and returns the values of earlier runs for the request's ``scope``.
@@ -393,6 +397,8 @@ class Recorder:
             if (report := Report.parse(request)) is not None:
                 values.record(report)
             taken = {} if scope is None else await values.take(str(scope), await self.recorded_ids(token))
+            if scope is not None and self.steps.secrets:  # other runs' writes must be searched for them
+                self.bursts.close_all()
             if isinstance(driver := run.steps, StepDriver) and (run.follows_others or run.journal is None):
                 progress = driver.progress
                 is_over = run.journal is None or self._env.config.offline  # the turn's age is no outage

@@ -25,6 +25,7 @@ from sidecar.base.util.background import cancel_and_wait, fair_timeout, finishes
 from sidecar.base.util.unix_sockets import BACKLOG, serve_at
 from sidecar.host.agent_side.client import AgentSideClient
 from sidecar.recorder.proxy.caller import OWN_SERVERS, Caller
+from sidecar.recorder.proxy.channel import Channel
 from sidecar.recorder.proxy.endpoints import JSON_TYPE, Endpoints
 from sidecar.recorder.proxy.envelope import TRUST_HEADER, Envelope, Streams
 from sidecar.recorder.proxy.inbound import handshake
@@ -47,7 +48,6 @@ from sidecar.recorder.proxy.outbound.dialer import Dialer
 from sidecar.recorder.proxy.outbound.trust import Trust
 from sidecar.recorder.proxy.outbound.upstream import BUSY_ANSWERS, UpstreamClient
 from sidecar.recorder.proxy.port import ProxyPort
-from sidecar.recorder.proxy.readings import ReadingChannel
 from sidecar.recorder.proxy.recorder import Recorder
 from sidecar.recorder.proxy.routes import DIRECT, Destination, Origin, Refusal, refuse_web_pages, split_target
 
@@ -76,9 +76,10 @@ class ProxyServer(ProxyPort):
         if self._stand_ins is not None:
             accept = partial(self._accept, partial(self._serve_command, recorder))
             servers.append(await serve_at(self._stand_ins, accept))
-        channel = None if self._readings is None else ReadingChannel(self._readings)
-        if channel is not None:
-            recorder.steps.before_output = lambda: recorder.record_readings(channel.take())
+        channel = None
+        if self._readings is not None:
+            channel = Channel(self._readings, recorder.record_readings, recorder.bursts.take)
+            recorder.steps.catch_up, recorder.bursts.path = channel.drain, lambda: self.readings_path
         log.info(
             "recording the agent's calls at http://127.0.0.1:%d", record.port,
             extra={"record_port": record.port, "routes": ",".join(record.upstreams()), "hosts": record.hosts},
@@ -87,7 +88,8 @@ class ProxyServer(ProxyPort):
             await asyncio.Event().wait()
         finally:
             if channel is not None:
-                recorder.steps.before_output = lambda: None
+                recorder.bursts.close_all()
+                recorder.steps.catch_up = lambda: None
                 channel.close()
             for server in servers:
                 server.close()

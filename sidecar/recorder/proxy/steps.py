@@ -257,6 +257,21 @@ class OpenStep:
                 case _:
                     raise ConnectionResetError("the agent has closed the connection")
 
+    def note_begun(self) -> LiveStep:
+        """Appends the intent of a step that the agent has begun without asking.
+
+        Raises:
+            CallRefused: the run may no longer write.
+        """
+        self.driver.note_output()  # the run has gone on from its failures
+        self._learn_known_secrets()
+        pending = self.driver.begin(self.identity)
+        self.journal.append(self.performer.annotate(self, pending.note_begun()), may_wait=True)
+        live = LiveStep(self, pending)
+        self.run.calls.in_flight.add(live.settled)
+        self.env.observer.count("calls.sent")
+        return live
+
     async def hold(self) -> None:
         """Puts the task in review for a request that may be another run's.
 
@@ -311,13 +326,17 @@ class OpenStep:
     async def learn_secrets(self) -> None:
         """Notes the secrets in the client's message and in the request, so that no entry stores them in clear."""
         run, request = self.run, self.request
-        run.learn_secrets_of_message()
+        self._learn_known_secrets()
+        # The result is kept for the intent. A rehearsal writes none.
+        is_stored = self.env.config.stores_requests and run.journal is not None
+        if is_stored and run.secrets.has_much_new(request.content):
+            body = self.call.body or request.content.decode(errors="replace")
+            await asyncio.to_thread(run.secrets.without, body)
+
+    def _learn_known_secrets(self) -> None:
+        self.run.learn_secrets_of_message()
         if self.env.config.stores_requests:
-            run.requests.note_secrets(self.call, request.path, dict(request.headers))
-            # The result is kept for the intent. A rehearsal writes none.
-            if run.journal is not None and run.secrets.has_much_new(request.content):
-                body = self.call.body or request.content.decode(errors="replace")
-                await asyncio.to_thread(run.secrets.without, body)
+            self.run.requests.note_secrets(self.call, self.request.path, dict(self.request.headers))
 
     def stored_request(self) -> tuple[StoredRequest, Text | None] | None:
         """Returns the request without its secrets, and its text apart; None if it is not stored."""
@@ -520,13 +539,15 @@ class LiveStep:
         while run.is_wanted and clock.monotonic() < deadline and is_needed(has_died or run.halting):  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
 
-    def append(self, outcome: Outcome, members: Json, private: Json | None = None) -> int:
+    def append(
+        self, outcome: Outcome, members: Json, private: Json | None = None, *, may_wait: bool = False
+    ) -> int:
         """Appends an outcome, with ``private`` encrypted. Returns its position, or 0 if the run may not write."""
         step = self.step
         self.settled.set()
         self.stop_waiting()
         try:
-            position = step.journal.append(self.pending.finish(outcome, members).entry, private)
+            position = step.journal.append(self.pending.finish(outcome, members).entry, private, may_wait=may_wait)
         except CallRefused:
             return 0
         if step.call.child is not None:

@@ -22,6 +22,7 @@ from bridge.step_kinds import database_of
 from sidecar.base.errors import StoreError
 from sidecar.base.ports import KeyValue
 from sidecar.base.records import Json
+from sidecar.base.util.background import spawn
 from sidecar.base.util.caches import BoundedDict
 from sidecar.host.agent_side.files import holding
 from sidecar.recorder.recording.journal import CallJournal, CallRefused
@@ -82,12 +83,16 @@ class Bookkeeping:
         self._env, self._store, self._key = env, store, _KEY + env.config.program
         self._digests, self._is_loaded = BoundedDict[str, None](PLACES_MAX), False
 
-    async def known(self, places: Iterable[str]) -> set[str]:
-        """Returns those of some places that any task has shown to be bookkeeping."""
+    async def load(self) -> None:
+        """Reads the places that earlier tasks have shown, once."""
         if not self._is_loaded:
             with suppress(StoreError):
                 self._digests |= dict.fromkeys((await self._store.get_value(self._key) or "").split())
                 self._is_loaded = True
+
+    async def known(self, places: Iterable[str]) -> set[str]:
+        """Returns those of some places that any task has shown to be bookkeeping."""
+        await self.load()
         return {place for place in places if digest(place) in self._digests}
 
     async def _learn(self, places: Collection[str]) -> None:
@@ -98,22 +103,26 @@ class Bookkeeping:
             with suppress(StoreError):  # the task's own journal has them too
                 await self._store.put_value(self._key, " ".join(self._digests))
 
-    async def judge(
+    def judge(
         self, writes: Mapping[str, str], runs: Sequence[tuple[CallJournal, RunMarks]], *, is_evident: bool = False
     ) -> Json:
         """Returns the members for the intent of a write to a database, and journals its places.
+
+        ``load`` must have been called.
 
         Args:
             writes: the written text by place.
             runs: those that may have made the write.
             is_evident: the write is bookkeeping by its kind.
         """
-        found = await self.known(writes)
+        found = {place for place in writes if digest(place) in self._digests}
         found |= {place for journal, _ in runs if journal.ledger for place in journal.ledger.books & writes.keys()}
         if unknown := writes.keys() - found:
             marks = [*bookkeeping.LEASE_MARKS, *(mark for _, run_marks in runs for mark in run_marks.current())]
             shown = {place for place in unknown if is_evident or bookkeeping.has_mark(writes[place], marks)}
-            await self._learn(shown)
+            if shown:
+                self._digests |= dict.fromkeys(map(digest, shown))
+                spawn(self._learn(shown))
             found |= shown
         for journal, _ in runs:
             note(journal, places=found - (journal.ledger.books if journal.ledger else set()))

@@ -95,6 +95,10 @@ class StepDriver:
         """Returns a new request, for use as a context manager."""
         return PendingStep(self, on.Request(step, overspent), self._pending)
 
+    def judge_write(self, writes: Mapping[str, str]) -> Json:
+        """Returns ``Bookkeeping.judge`` for a write that is certainly this run's, and is not its first."""
+        return self.books.judge(writes, [(self._journal, self.resume.marks)])
+
     async def start_over(self, *, may_skip: bool = True) -> bool:
         """See ``RunResume.start_over``."""
         unused = [effect.call for effect in self.history.unused_effects(from_turn=self.facts.from_turn)]
@@ -167,6 +171,13 @@ class PendingStep:
         if not is_open:
             del self._registry[self.request]
 
+    def note_begun(self) -> Json:
+        """Feeds a step that the agent has begun without asking, and returns the intent to append at once."""
+        self.tell(on.Begun(self.request))
+        verdict = self._verdicts.pop()
+        assert isinstance(verdict, do.Send)
+        return verdict.intent
+
     def finish(self, outcome: Outcome, members: dict[str, object]) -> do.Record:
         """Feeds a live step's outcome, and returns the entry to append at once."""
         self.tell(on.Finished(self.request, outcome, members))
@@ -200,7 +211,7 @@ class StepDrivers:
         secrets: the drawn secrets that have been replayed to runs.
         change_counters: the change counters of SQLite files, by their identities.
         adopted: in a test, the members that replace those of a copied intent, by task and call. None removes one.
-        before_output: journals the readings that hooks have sent without waiting. The proxy sets it.
+        catch_up: journals the lines that hooks have sent without waiting. The proxy sets it.
     """
 
     def __init__(
@@ -211,7 +222,7 @@ class StepDrivers:
         self.secrets, self.agent_side = ProcessSecrets(), env.agent_side
         self.change_counters = BoundedDict[str, ChangeCounter](RUNS_KEPT)
         self.adopted: dict[tuple[str, int], Json] = {}
-        self.before_output: Callable[[], None] = lambda: None
+        self.catch_up: Callable[[], None] = lambda: None
         self._commands = BoundedDict[str, RunCommands](RUNS_KEPT)
         self._replaced_ids = BoundedDict[str, set[str]](RUNS_KEPT)
 
@@ -258,7 +269,8 @@ class StepDrivers:
         """
         drivers = {run: await self.of_run(run) for run in runs if run.journal is not None}
         marks = [(self.journal(run), driver.resume.marks) for run, driver in drivers.items()]
-        members = await self.resumes.books.judge(writes, marks, is_evident=is_evident) if drivers else {}
+        await self.resumes.books.load()
+        members = self.resumes.books.judge(writes, marks, is_evident=is_evident) if drivers else {}
         is_resumed = len(runs) == 1 and all(driver.history.resumes for driver in drivers.values())
         return members, "is_books" in members and is_resumed
 
@@ -288,6 +300,7 @@ class StepDrivers:
 
     async def may_end_turn(self, run: Run, *, is_question: bool) -> bool:
         """See ``runs.TurnGuard``. While the store is down it waits, as the entry that ends the turn would."""
+        run.close_burst()
         await run.processes.check_coding_agents()
         journal = self.journal(run)
         if run.halting and journal.ledger and journal.ledger.unsettled.keys() & {WORKSPACE, STORED_SESSION}:

@@ -171,21 +171,27 @@ class CallJournal:
         Raises:
             CallRefused: the run may no longer write.
         """
-        run = self.run
-        if address not in run.uses.unrecorded and len(run.uses.unrecorded) >= ADDRESSES_MAX:
-            address = FURTHER_ADDRESSES
-        declaration = self._declaration("used", address)
-        must_commit = not declaration and run.journal is not None and run.journal.handoff.coverage.must_know_uses
-        is_journalled = address in run.uses.unrecorded and (declaration or ("used", address) in run.uses.of_round)
-        if not is_journalled:
-            self.append({"phase": CallPhase.UNRECORDED, "call": 0, "address": address} | declaration)
-            run.uses.unrecorded.add(address)
-            run.uses.of_round.add(("used", address))
-        elif not must_commit:
+        is_new, is_declared = self.append_unrecorded(address)
+        owned = self.run.journal
+        must_commit = not is_declared and owned is not None and owned.handoff.coverage.must_know_uses
+        if not (is_new or must_commit):
             return
         with suppress(TimeoutError):
             async with asyncio.timeout(None if must_commit else NOTE_COMMIT_S):
                 await self.committed()
+
+    def append_unrecorded(self, address: str) -> tuple[bool, bool]:
+        """Like ``note_unrecorded``, without waiting. Returns whether the use is new, and if it is repeatable."""
+        uses = self.run.uses
+        if address not in uses.unrecorded and len(uses.unrecorded) >= ADDRESSES_MAX:
+            address = FURTHER_ADDRESSES
+        declaration = self._declaration("used", address)
+        is_journalled = address in uses.unrecorded and (declaration or ("used", address) in uses.of_round)
+        if not is_journalled:
+            self.append({"phase": CallPhase.UNRECORDED, "call": 0, "address": address} | declaration)
+            uses.unrecorded.add(address)
+            uses.of_round.add(("used", address))
+        return not is_journalled, bool(declaration)
 
     def _declaration(self, verb: str, name: str) -> Json:
         return {"repeatable": True} if self.run.uses.note(self.run.task, verb, name) else {}

@@ -49,7 +49,7 @@ class OutputSecrets:
 
     def check(self, run: Run, event: Json) -> None:
         """See ``OutputGuard.check``."""
-        self._steps.before_output()
+        self._steps.catch_up()
         if not (self._secrets or (run.values is not None and run.values.shown.marks)):
             return
         with suppress(CallRefused):  # the run is lost, and so are its events

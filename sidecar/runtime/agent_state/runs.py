@@ -341,6 +341,7 @@ class RunConversation:
         on_history: is told whether a request has the turn before a loss, and whether a splice gives it that.
         may_act: is given a new effect's target, and whether it is a step. If the agent lacks earlier turns, it
             stops the run for a review and returns False. It raises the store's errors.
+        may_lack_turns: returns False if ``may_act`` lets every effect pass.
         on_prompt: is given the first model call's body, and whether the run may have read anything before that.
     """
 
@@ -352,6 +353,7 @@ class RunConversation:
     splices: Callable[[], Json] = dict
     on_history: Callable[[bool, Callable[[], bool]], None] = lambda *_: None
     may_act: Callable[[str, bool], Awaitable[bool]] = _always
+    may_lack_turns: Callable[[], bool] = bool
     has_failed: bool = False
     has_called_model: bool = False
     _has_called: bool = False
@@ -381,6 +383,7 @@ class OpenCalls:
         spend: the cost of the task's ended calls, as far as a cap has needed it.
         child_waits: the requests in which the run waits for a child that is at work.
         waited_at: the monotonic time at which the last such request ended, or another call showed progress.
+        close_burst: closes the run's burst of writes; None if it has none.
     """
 
     hang_ups: list[asyncio.Event] = field(default_factory=list)
@@ -394,6 +397,7 @@ class OpenCalls:
     spend: Spend | None = None
     child_waits: set[object] = field(default_factory=set)
     waited_at: float = float("-inf")
+    close_burst: Callable[[], None] | None = None
 
     def end_child_wait(self, request: object) -> None:
         """Takes a request out of ``child_waits``, if it is there."""
@@ -572,6 +576,11 @@ class Run:
         self.calls.hang_ups.append(hung_up)
         return close
 
+    def close_burst(self) -> None:
+        """Journals the writes that the agent has made without asking, and makes it ask before the next."""
+        if self.calls.close_burst is not None:
+            self.calls.close_burst()
+
     def note_outage(self) -> None:
         """Brings ``has_met_outage`` up to date."""
         if self.journal is not None and self.journal.is_stalled:
@@ -618,6 +627,7 @@ class Run:
         A cancel or the loss of the fence ends the wait.
         """
         self.halting = True
+        self.close_burst()
         with suppress(TimeoutError):
             async with asyncio.timeout(CALL_WAIT_S):
                 while self.calls.in_flight and self.is_wanted:
@@ -720,6 +730,7 @@ class Runs:
 
     def detach(self, run: Run, zombie: Zombie | None = None) -> None:
         """Ends a run's activity, unless a newer owner in this process has attached to it since."""
+        run.close_burst()
         is_waiting = zombie is None and run.journal is not None and run.journal.handoff.state is State.SUSPENDED
         is_current = self.active.get(run.token) is run
         if is_current and is_waiting and run.calls.hang_ups and not run.halting:

@@ -261,6 +261,7 @@ class AgentOperations:
             run.conversation.splices = lambda: self.relay.splices
             run.conversation.on_history = lambda *found: self.relay.note_history(*found)  # noqa: PLW0108
             run.conversation.may_act = lambda *effect: self.restorer.may_act(self.relay, run, *effect)
+            run.conversation.may_lack_turns = lambda: self.relay.loss is not None
             run.uses.note, run.uses.watched_files = self._agent.unrecorded.note_use, self.restorer.watched_files
             run.uses.note_call = self._agent.unrecorded.note_call
             run.processes.has_died, run.owner.holds_effects = self._has_died, partial(self._holds_effects, run)

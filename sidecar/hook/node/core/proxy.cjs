@@ -148,12 +148,17 @@ function connectTo(path) {
 
 /**
  * Returns a function that writes a line without waiting, and returns whether the sidecar has all of it; see
- * `sidecar/recorder/proxy/readings.py`. A line that is cut off does not spoil the next.
+ * `sidecar/recorder/proxy/channel.py`. A line that is cut off does not spoil the next.
  */
 function openChannel(path) {
-  if (!channel || channel.destroyed) channel = connectTo(path).unref();
-  const socket = channel;
-  return (line) => {
+  if (!channel || channel.socket.destroyed) channel = connectChannel(path);
+  return channel.append;
+}
+
+/** Returns a new connection to the channel, with such a function. */
+function connectChannel(path) {
+  const socket = connectTo(path).unref();
+  const append = (line) => {
     try {
       return writeSync(socket._handle.fd, `\n${line}\n`) === Buffer.byteLength(line) + 2;
     } catch (error) {
@@ -161,6 +166,7 @@ function openChannel(path) {
       return false;
     }
   };
+  return { socket, append };
 }
 
 const noted = new Set();
@@ -249,6 +255,7 @@ module.exports = {
   callNow,
   report,
   openChannel,
+  connectChannel,
   note,
   open,
 };

@@ -30,6 +30,8 @@ class Run {
   draws;
   /** Its `RunDatabases`, once it has used one. */
   databases;
+  /** Its `Bursts`, once it has written to one. */
+  bursts;
   /** The run's ids by key, oldest first. */
   ids = new Map();
   /** By key, the ids that its A2A server has made, such as the id of its task. */

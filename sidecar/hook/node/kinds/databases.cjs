@@ -87,7 +87,8 @@ class RunDatabases {
 /** Has reads journalled. If the token is in doubt, the sidecar takes them only from the one run at work. */
 function sendReads(token, reads) {
   const request = { op: 'reads', token, reads, statements: [...new Set(reads.flatMap((each) => each.shown))] };
-  guarded('the reads of a database', () => BlockingChannel.offer(request));
+  const run = runs.current();
+  guarded('the reads of a database', () => (run?.token === token && run.bursts?.addReads(request)) || BlockingChannel.offer(request));
 }
 
 const databasesOf = (run) => (run.databases ??= new RunDatabases(run.token));

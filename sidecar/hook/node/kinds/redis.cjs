@@ -7,6 +7,7 @@
 const { isUtf8 } = require('node:buffer');
 const { createHash } = require('node:crypto');
 const background = require('../core/background.cjs');
+const { burstsOf } = require('../core/bursts.cjs');
 const { drawsOf } = require('./draws.cjs');
 const frames = require('../core/frames.cjs');
 const fresh = require('./fresh.cjs');
@@ -59,6 +60,10 @@ const queues = new Set();
 const nameOf = (command) => String(command[0]).toUpperCase();
 /** Returns a command's name with its key or channel. @param {Command} command */
 const headOf = (command) => `${nameOf(command)} ${command[1]}`;
+/** @param {Command} command */
+const isFraming = (command) => /^(MULTI|EXEC)$/.test(nameOf(command));
+/** Returns a probe for each key that some commands have as their first argument. @param {Command[]} commands @param {Command} probe */
+const probesOf = (commands, probe) => [...new Map(commands.map(([, key]) => [Buffer.from(key).toString('latin1'), [...probe, key]])).values()];
 /** @param {unknown} argument @param {string} end */
 const endsWith = (argument, end) => typeof argument === 'string' && argument.endsWith(end);
 /** @param {Buffer} bytes */
@@ -191,7 +196,7 @@ class Connection {
    */
   carry(batch) {
     const run = runs.current();
-    const inner = batch.commands.filter((each) => !/^(MULTI|EXEC)$/.test(nameOf(each)));
+    const inner = batch.commands.filter((each) => !isFraming(each));
     const isProgress = () => run && batch.commands.length === 1 && drawsOf(run)?.readNames.has(headOf(batch.commands[0]));
     const others = isProgress() ? [] : inner.filter((each) => !isOfConnection(each));
     const takes = others.filter((each) => TAKING.test(nameOf(each)));
@@ -315,6 +320,15 @@ class Connection {
       watched,
       token,
     };
+    const [bursts, target] = [burstsOf(run), `${request.server}/${request.db}`];
+    const go = !(watched || request.queue || token.endsWith('?')) && bursts.permit(target);
+    const inner = go ? commands.filter((each) => !isFraming(each)) : [];
+    const mark = go && inner.every((each) => each.length > 1 && go.names.includes(nameOf(each))) && bursts.begin(target, request);
+    if (mark) {
+      this.#noteSent(commands);
+      return this.#sendInBurst(bursts, mark, send, go.probe ? probesOf(inner, go.probe) : []);
+    }
+    Object.assign(request, bursts.ask());
     const sidecar = await frames.take('/.dhp/redis');
     let isOver = false;
     try {
@@ -326,7 +340,8 @@ class Connection {
           const ask = () => driver.ask(value.map((/** @type {any[]} */ each) => each.map((part) => (part.bytes ? bytesOf(part) : part))));
           sidecar.send('r', this.#isInMulti ? {} : this.#outcomeOf(await runs.using(null, ask)));
         } else if (kind === 'g') {
-          if (value) onRead();
+          bursts.noteGo(target, request, value);
+          if (value.is_read) onRead();
           else drawsOf(run).forgetReplies();
           sidecar.send('r', this.#outcomeOf((live = await runs.using(null, send))));
         } else if (kind === 'p' || kind === 'm') {
@@ -344,6 +359,25 @@ class Connection {
     } finally {
       if (isOver) sidecar.release();
       else sidecar.close();
+    }
+  }
+
+  /**
+   * Returns the replies to a write of a burst.
+   * @param {ReturnType<typeof burstsOf>} bursts @param {any} mark @param {Batch['send']} send @param {Command[]} probes
+   */
+  async #sendInBurst(bursts, mark, send, probes) {
+    let [report, hasFailed] = [/** @type {object} */ ({ interrupted: true }), true];
+    try {
+      const live = await runs.using(null, send);
+      [report, hasFailed] = [this.#outcomeOf(live), live.some((each) => each instanceof Error)];
+      if (probes.length && 'replies' in report && !this.#isInMulti) {
+        const states = await runs.using(null, () => this.#driver.ask(probes));
+        report = { ...report, states: this.#outcomeOf(states).replies };
+      }
+      return live;
+    } finally {
+      bursts.end(mark, report, hasFailed);
     }
   }
 }

@@ -13,6 +13,7 @@
 const {
   PROCESS, Share, ROWS_BYTES_MAX, announce, channelsOf, databasesOf, entryOf, isFile, parse, report,
 } = require('./databases.cjs');
+const { burstsOf } = require('../core/bursts.cjs');
 const frames = require('../core/frames.cjs');
 const { note } = require('../core/proxy.cjs');
 const { answersOf, beforeUse } = require('../core/reports.cjs');
@@ -506,15 +507,21 @@ class Link {
     return xid ? { xid: `${xid}@${started}`, wal, recovered } : undefined;
   }
 
-  /** Commits after the intent of each live share is durable, and returns after their outcomes are. */
+  /** Commits after the sidecar has the intent of each live share, and returns when it has their outcomes. */
   *#commit(act, shares, xid, going) {
     let [isDone, failure, staysOpen] = [false, undefined, false];
+    let mark;
     for (const share of shares) {
+      const [request, bursts] = [share.held ? share.commitRequest('replayed') : share.commitRequest('live', xid), burstsOf(share.run)];
+      request.sharers = shares.map((each) => each.token);
+      mark = shares.length === 1 && share.token === share.run.token && bursts.begin(this.target, request);
+      if (mark) break;
       const channel = yield channelsOf(this.target).take();
-      const request = share.held ? share.commitRequest('replayed') : share.commitRequest('live', xid);
-      const answer = yield channel.ask({ ...request, sharers: shares.map((each) => each.token) });
-      if (answer.go) going.push(channel);
-      else {
+      const answer = yield channel.ask(Object.assign(request, bursts.ask()));
+      if (answer.go) {
+        bursts.noteGo(this.target, request, answer);
+        going.push(channel);
+      } else {
         channel.release();
         isDone ||= !share.held;
         const recorded = JSON.parse(answer.outcome || '{}');
@@ -530,6 +537,7 @@ class Link {
     if ((isDone || failure) && this.driver.isOpen) yield this.driver.query(`ROLLBACK; ${begin}`);
     const outcome = staysOpen ? {} : yield act();
     const failed = { ...outcome, stays_open: (this.isFile && this.driver.isOpen) || undefined };
+    if (mark) burstsOf(shares[0].run).end(mark, reportOf(outcome.raised ? failed : {}), Boolean(outcome.raised));
     for (const channel of going.splice(0)) {
       yield reportOutcome(channel, outcome.raised ? failed : {});
       channel.release();
@@ -544,9 +552,11 @@ function* giveUp(share, reason) {
   throw frames.refused({ code: 'diverged', message: reason });
 }
 
+const reportOf = (outcome) => ({ outcome: JSON.stringify({ ...outcome, size: undefined }), failed: 'raised' in outcome });
+
 function* reportOutcome(channel, outcome) {
   try {
-    yield channel.ask({ outcome: JSON.stringify({ ...outcome, size: undefined }), failed: 'raised' in outcome });
+    yield channel.ask(reportOf(outcome));
   } catch {
     // If the sidecar is gone, it has happened all the same, and a re-run finds that out.
   }

@@ -107,7 +107,7 @@ def fetch(path: str, token: str = "", body: bytes = b"") -> bytes:
 
 
 class Channel(Socket):
-    """A connection that takes lines without an answer; see ``sidecar/recorder/proxy/readings.py``."""
+    """A connection that takes lines without an answer; see ``sidecar/recorder/proxy/channel.py``."""
 
     def __init__(self, path: str) -> None:
         super().__init__(_socket.AF_UNIX)

@@ -9,7 +9,7 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import Any
 
-from . import frames, loops, runs
+from . import bursts, frames, loops, runs
 from .drawn import draws, fresh
 from .functions import PAUSE_S, Conversation
 from .uses import own_writes, reports
@@ -190,9 +190,16 @@ class Exchange(Conversation):
     def __init__(self, request: dict[str, Any], commands: list[list[bytes]]) -> None:
         super().__init__("a Redis command")
         self._commands, self.is_replayed, self.is_read = commands, False, False
+        self._target, self._bursts = f"{request['server']}/{request['db']}", bursts.of(runs.current())  # type: ignore[arg-type]
+        self._asked: dict[str, Any] = {}
         self.request = request | {"commands": [[*map(text_of, each)] for each in commands]}
 
     def _request(self) -> dict[str, Any]:
+        self._asked = self._asked or self._described()
+        self._asked |= self._bursts.ask()
+        return self._asked
+
+    def _described(self) -> dict[str, Any]:
         arguments = [each for command in self._commands for each in command[1:]]
         queue = {"queue": True} if not _queues.keys().isdisjoint(arguments) else {}
         tags = fresh.header(self._run, "", b"\n".join(arguments)) if self._run else ""
@@ -208,6 +215,8 @@ class Exchange(Conversation):
         Raises:
             CallRefused: the commands were not sent.
         """
+        if (go := self._bursts.permit(self._target)) and (mark := self._begin_in_burst(go["names"])):
+            return await self._send_in_burst(send, mark, go["probe"])
         idle = loops.Connection.idle(self.path, is_async=is_async)
         connection, self._is_accepted = idle or await self._connect(is_async=is_async), idle is not None
         try:
@@ -217,6 +226,31 @@ class Exchange(Conversation):
             raise
         connection.keep(self.path)
         return outcome
+
+    def _begin_in_burst(self, names: list[str]) -> dict[str, Any] | None:
+        """Returns the mark of ``Bursts.begin``, or None if the commands must wait for the sidecar."""
+        inner = self._inner()
+        if "watched" in self.request or not all(each[1:] and str(each[0]).upper() in names for each in inner):
+            return None
+        self._asked = self._described()
+        is_plain = not ("queue" in self._asked or self._run_token.endswith("?"))
+        return self._bursts.begin(self._target, self._asked) if is_plain else None
+
+    def _inner(self) -> list[list[Any]]:
+        return [each for each in self.request["commands"] if str(each[0]).upper() not in ("MULTI", "EXEC")]
+
+    async def _send_in_burst(self, send: Any, mark: dict[str, Any], probe: list[str] | None) -> dict[str, Any]:
+        report: dict[str, Any] = {"interrupted": True}
+        try:
+            outcome: dict[str, Any] = await send(None)
+            report = {**outcome}
+            if probe and "replies" in outcome:
+                keys = {str(each[1]): each[1] for each in self._inner()}
+                report["states"] = (await send([[*probe, key] for key in keys.values()])).get("replies", ())
+            return outcome
+        finally:
+            has_failed = any(type(each) is dict and "error" in each for each in report.get("replies", ()))
+            self._bursts.end(mark, report, has_failed=has_failed or "replies" not in report)
 
     async def _converse(self, connection: loops.Connection, send: Any) -> dict[str, Any] | None:
         outcome: dict[str, Any] | None = None
@@ -229,7 +263,8 @@ class Exchange(Conversation):
                 if kind == frames.EXECUTE:
                     self._send(frames.OUTCOME, await send(json.loads(line[1:])))
                 elif kind == frames.GO:
-                    self.is_read = json.loads(line[1:])
+                    self.is_read = (go := json.loads(line[1:]))["is_read"]
+                    self._bursts.note_go(self._target, self._asked, go)
                     self._send(frames.OUTCOME, outcome := await self._send_own(send))
                 elif kind == frames.TOKENS:
                     _channels_of(self._run)[(*self._commands[0][:2],)] = True

@@ -47,6 +47,7 @@ class Run:
         previous: the run of the turn before it, whose values the agent may remember.
         drawn: its ``draws.Draws``, once it has any.
         databases: its ``databases.RunDatabases``, once it has used one.
+        bursts: its ``bursts.Bursts``, once it has written to one.
         sessions: the stored sessions that it has used; see ``sessions``.
         given: the recorded ids that this run has got again.
         ids: the run's ids by key, oldest first.
@@ -93,6 +94,7 @@ class Run:
         self.answers: Any = None
         self.drawn: Any = None
         self.databases: Any = None
+        self.bursts: Any = None
         self.sessions: Any = None
 
     def is_taken(self, text: str) -> bool:

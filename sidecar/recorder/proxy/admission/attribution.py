@@ -134,13 +134,17 @@ class Attribution:
         run = await (self._with_doubtful_token(token) if is_doubtful else self.with_token(token))
         if run is None:
             return await without_token(token, rules.doubt_of_unknown(token), is_sure=is_sure)
-        suspect, active = _suspect(run), self._runs.active.values()
-        run.token_is_shared |= len(active) > 1 and rules.contradicts_token(call, suspect, map(_suspect, active))
-        if run.token_is_shared:
+        if self.is_contradicted(run, call):
             return await without_token(token, Doubt.AMBIGUOUS, only="" if is_doubtful else token)
-        if is_doubtful and not rules.confirms_token(call, suspect, map(_suspect, await self.candidates())):
+        if is_doubtful and not rules.confirms_token(call, _suspect(run), map(_suspect, await self.candidates())):
             return (await without_token(token, Doubt.AMBIGUOUS))._replace(likely=run)
         return Origin([run], is_certain=True)
+
+    def is_contradicted(self, run: Run, call: Call) -> bool:
+        """Returns whether this or an earlier call has shown that other runs' calls carry a run's token."""
+        if len(active := self._runs.active.values()) > 1:
+            run.token_is_shared |= rules.contradicts_token(call, _suspect(run), map(_suspect, active))
+        return run.token_is_shared
 
     async def _without_token(
         self, call: Call, token: str, doubt: Doubt, only: str = "", *, is_live: bool, is_sure: bool = False

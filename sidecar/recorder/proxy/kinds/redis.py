@@ -9,7 +9,10 @@ A request has the run's ``token``, the ``server`` as the client names it, the ``
 arguments. Between WATCH and EXEC it has ``watched``: the commands and the replies of each step that was replayed
 since WATCH.
 
-``GO`` is true if commands of these names are always reads. The hook then sends the run's further ones by itself,
+``GO`` has the members of ``Bursts.join``. A burst takes the commands in ``names``, whose key is their first
+argument. The hook sends ``probe`` with each of those keys, and reports the replies as the outcome's ``states``.
+
+With ``is_read``, commands of these names are always reads. The hook then sends the run's further ones by itself,
 and reports their replies as drawn values; see ``bridge.steps.kinds.value``. So those wait for no commit.
 Each has its commands' first words as ``of``, since the name of a key or a field may mark a secret.
 """
@@ -20,6 +23,8 @@ import json
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
+from itertools import zip_longest
 from math import inf
 from typing import Any
 
@@ -35,15 +40,17 @@ from bridge.steps.kinds.redis import Channels, Command, CommandTable, KeyState, 
 from bridge.steps.records import Recording
 from sidecar.base.errors import StoreError
 from sidecar.base.records import Json
+from sidecar.recorder.proxy.bursts import Target
 from sidecar.recorder.proxy.envelope import Streams
 from sidecar.recorder.proxy.kinds.functions import OUTCOME, FromAgent, FunctionCall, ToAgent
 from sidecar.recorder.proxy.local import Answer
 from sidecar.recorder.proxy.messages import UpstreamFailed
 from sidecar.recorder.proxy.recorder import Recorder
-from sidecar.recorder.proxy.steps import OpenStep
+from sidecar.recorder.proxy.steps import LiveStep, OpenStep, StepRequest
 from sidecar.recorder.recording.bookkeeping import digest
 from sidecar.recorder.recording.driver import StepDriver
 from sidecar.recorder.recording.journal import CallRefused, fenced, in_review
+from sidecar.runtime.agent_state.runs import Run
 
 
 @dataclass(slots=True)
@@ -82,11 +89,12 @@ class RedisCall(FunctionCall):
         self._driver: StepDriver | None = None
         self._replies: Sequence[Any] = ()
         self._keys: Sequence[Sequence[Any]] = ()  # those that each command may write
+        self._go = Json()
         self._substitute: Json | None = None  # the outcome that the agent gets without having sent its commands
 
     async def _answer(self, asked: Json) -> None:
         self._asked, self._token = asked, asked.get("token", self._token)
-        self._server, self._replies = Server(is_repeatable=False), ()
+        self._server, self._replies, self._go = Server(is_repeatable=False), (), {}
         self._step = self._driver = self._substitute = None
         with suppress(CallRefused, StoreError):  # the recorder will meet it too
             self._server = await self._find_server()
@@ -120,18 +128,28 @@ class RedisCall(FunctionCall):
 
     async def _judge(self, call: Call) -> tuple[Json, bool]:
         """See ``StepDrivers.judge_write``. A job for the agent's own queue is bookkeeping."""
+        members, writes = self._places(call)
+        if writes is None:
+            return members, False
+        runs = self._recorder.runs_of(self._token.removesuffix("?"))
+        return await self._recorder.steps.judge_write(runs, writes, is_evident=bool(self._asked.get("queue")))
+
+    def _places(self, call: Call) -> tuple[Json, dict[str, str] | None]:
+        """Returns the members of a step that cannot be bookkeeping, or else its written text by place."""
         if not call.effect.guarded:
-            return {}, False
+            return {}, None
         texts: dict[str, list[str]] = {}
         for command, keys in zip(self._asked["commands"], self._keys, strict=True):
             text = str(command) if len(keys) == 1 else ""  # otherwise any of them may get its evidence
             for key in keys[: redis.KEYS_MAX]:
                 texts.setdefault(place_of(call.target, digest(str(key))), []).append(text)
         if redis.only_counts(self._asked["commands"]):
-            return {"counters": [f"{place}.value" for place in texts]}, False
-        writes = {place: "".join(parts) for place, parts in texts.items()}
-        runs = self._recorder.runs_of(self._token.removesuffix("?"))
-        return await self._recorder.steps.judge_write(runs, writes, is_evident=bool(self._asked.get("queue")))
+            return {"counters": [f"{place}.value" for place in texts]}, None
+        return {}, {place: "".join(parts) for place, parts in texts.items()}
+
+    def _with_secrets(self, call: Call, run: Run) -> Call:
+        has_secret = run.secrets.finds_in(redis.named_values(self._asked["commands"]))
+        return replace(call, private=("commands",)) if has_secret else call
 
     @property
     def _is_repeatable(self) -> bool:
@@ -172,18 +190,21 @@ class RedisCall(FunctionCall):
 
     async def _look(self, probes: Sequence[Command], wall_ms: int) -> tuple[str, list[KeyState | None]]:
         """Returns the server's run id, and the states of some keys. The id is "" if the server does not tell."""
-        server, *states = await self._ask([redis.SERVER_QUESTION, *probes]) or [None] * (1 + len(probes))
-        if server is not None:
-            self._server.run_id = redis.run_id(server)
+        server, *states = await self._ask_states(probes)
         return redis.run_id(server), [redis.state_of(state, wall_ms) for state in states]
+
+    async def _ask_states(self, probes: Sequence[Command]) -> Sequence[Any]:
+        replies = await self._ask([redis.SERVER_QUESTION, *probes]) or [None] * (1 + len(probes))
+        if replies[0] is not None:
+            self._server.run_id = redis.run_id(replies[0])
+        return replies
 
     # --- Replaying. ----------------------------------------------------------------------------------------------
 
     async def begin(self, step: OpenStep) -> str:
         """See ``Performer.begin``. A re-run stops if the database would contradict its replay."""
         self._step, driver = step, step.driver
-        if step.run.secrets.finds_in(redis.named_values(self._asked["commands"])):
-            step.call = replace(step.call, private=("commands",))
+        step.call = self._with_secrets(step.call, step.run)
         if self._asked.get("queue"):
             step.held_members["because"] = OWN_QUEUE
         if driver.facts.policy.sends and not (self._is_repeatable or driver.history.is_allowed(step.call.target)):
@@ -298,18 +319,27 @@ class RedisCall(FunctionCall):
         if not self._frames.empty():
             raise UpstreamFailed("the command's caller is gone", sent=False)
         self._has_run = True
-        self._write(ToAgent.GO, write(step is not None and all(map(self._server.table.is_always_read, commands))))
+        is_read = step is not None and all(map(self._server.table.is_always_read, commands))
+        self._write(ToAgent.GO, write({"is_read": is_read, **self._go}))
         frame = await self._frames.get()
         if frame[:1] == FromAgent.INTERRUPTED:
             raise ConnectionResetError("the command was interrupted")
         if frame[:1] != FromAgent.OUTCOME:
             raise UpstreamFailed("the command's process gave no outcome", sent=frame[:1] != FromAgent.GAVE_UP)
-        if "replies" not in (outcome := json.loads(frame[1:])):
-            return Answer(frame[1:], OUTCOME, redis.NOT_DONE if outcome.get("refused") else redis.IN_DOUBT)
-        if redis.is_turned_away(outcome["replies"]):
-            return Answer(frame[1:], OUTCOME, redis.NOT_DONE, "the client tries again")
-        self._replies = outcome["replies"]
-        return Answer(write(outcome | await self._after_write()), OUTCOME)
+        outcome = json.loads(frame[1:])
+        if step is not None and (written := self._written_keys(outcome)) is not None:
+            _, *outcome["states"] = await self._ask_states([redis.probe(key) for key, _ in written])
+        return self.answer_in(outcome)
+
+    def answer_in(self, report: Json) -> Answer:
+        """See ``LocalPerformer.answer_in``."""
+        states = report.pop("states", ())
+        if "replies" not in report:
+            return Answer(write(report), OUTCOME, redis.NOT_DONE if report.get("refused") else redis.IN_DOUBT)
+        if redis.is_turned_away(report["replies"]):
+            return Answer(write(report), OUTCOME, redis.NOT_DONE, "the client tries again")
+        self._replies = report["replies"]
+        return Answer(write(report | self._members_of_write(report, states)), OUTCOME)
 
     def members_of(self, call: Call, answer: Answer, *, has_secret: bool) -> tuple[Json, Json]:
         if (step := self._step) is not None and step.env.config.shares_key and self._replies and not has_secret:
@@ -323,27 +353,65 @@ class RedisCall(FunctionCall):
                 return True
         return False
 
-    async def _after_write(self) -> Json:
-        """Returns the members that only a write's outcome has."""
+    def _has_written(self, outcome: Json) -> bool:
+        commands, replies = self._asked["commands"], outcome.get("replies")
+        if self._step is None or not self._step.call.effect or replies is None:
+            return False
+        return not (redis.is_turned_away(replies) or redis.has_left_keys_alone(commands, replies))
+
+    def _written_keys(self, outcome: Json) -> list[tuple[Any, int | None]] | None:
+        """Returns the keys that a re-run compares, each with its trend; None if the step is no such write."""
+        is_guarded = self._has_written(outcome) and self._step is not None and self._step.call.effect.guarded
+        return redis.written_keys(self._asked["commands"], self._keys) if is_guarded else None
+
+    def _members_of_write(self, outcome: Json, replies: Sequence[object]) -> Json:
+        """Returns the members that only a write's outcome has, given the replies to its probes."""
         if (step := self._step) is None or not step.call.effect:
             return {}
-        commands, database = self._asked["commands"], self._asked["db"]
+        database = self._asked["db"]
         members: Json = {"queue": True} if self._asked.get("queue") else {}
-        if redis.has_left_keys_alone(commands, self._replies):
-            return members
-        written = redis.written_keys(commands, self._keys)
-        if (earlier := step.driver.redis_keys.get(step.call.target)) is not None:
+        if self._has_written(outcome) and (earlier := step.driver.redis_keys.get(step.call.target)) is not None:
             earlier.forget(database, (key for own_keys in self._keys for key in own_keys))
-        if not step.call.effect.guarded:
+        if (written := self._written_keys(outcome)) is None:
             return members
-        _, states = await self._look([redis.probe(key) for key, _ in written], step.env.clock.wall_ms())
+        states = (redis.state_of(reply, step.env.clock.wall_ms()) for reply in replies)
         keys = [
-            [key, state and [*state._replace(trend=trend)]]
-            for (key, trend), state in zip(written, states, strict=True)
+            [key, state and [*state._replace(trend=trend)]] for (key, trend), state in zip_longest(written, states)
         ]
-        members |= {"job": True} if redis.adds_job(commands) else {}
+        members |= {"job": True} if redis.adds_job(self._asked["commands"]) else {}
         # No run id is used twice, so a server that still has an earlier one has this write.
         return members | {"db": database, "server": self._server.run_id or "", "keys": keys}
+
+    # --- Bursts. -------------------------------------------------------------------------------------------------
+
+    def on_sent(self, live: LiveStep, intent: Json) -> None:
+        """See ``Performer.on_sent``. A progress message says nothing about the target's other writes."""
+        step = live.step
+        if step.call.effect and not self.MAY_BE_NEW:
+            target = Target(partial(self._request_in_burst, step, self._server))
+            self._go = self._recorder.bursts.join(step, intent, self._asked, target)
+        if "burst" in self._go:
+            self._go["names"] = self._server.table.writes_of_one_key()
+            self._go["probe"] = redis.probe("")[:-1] if step.call.effect.guarded else None
+
+    def _request_in_burst(self, opener: OpenStep, server: Server, asked: Json) -> StepRequest:
+        performer = RedisCall(self._recorder, asked["token"], (self._reader, self._writer), self._rules)
+        performer._asked, performer._server = asked, server
+        return performer._identify_in_burst(opener)
+
+    def _identify_in_burst(self, opener: OpenStep) -> StepRequest:
+        table, context = self._server.table, self._recorder.parser.context()
+        self._keys = table.keys_of(self._asked["commands"], ())
+        call, data = redis.identify(self._asked, table, context, is_repeatable=self._is_repeatable)
+        members, writes = self._places(call)
+        members = members if writes is None else opener.driver.judge_write(writes)
+        request = self.request(self._with_secrets(call, opener.run), self._token, data, self._hung_up)
+        return request._replace(members=members)
+
+    def note_report(self, live: LiveStep, report: Json) -> None:
+        """See ``LocalPerformer.note_report``."""
+        self._step = live.step
+        super().note_report(live, report)
 
     async def confirm(self) -> None:
         self._write(ToAgent.COMMITTED, write(self._substitute))

@@ -62,12 +62,13 @@ from sidecar.base.util import host, row_search
 from sidecar.base.util.background import spawn
 from sidecar.host.agent_side.client import KeeperLost
 from sidecar.host.agent_side.files import change_counter, database_identity
+from sidecar.recorder.proxy.bursts import Target
 from sidecar.recorder.proxy.envelope import Streams
 from sidecar.recorder.proxy.kinds.stdio import read_lines
 from sidecar.recorder.proxy.local import Answer, LocalPerformer
 from sidecar.recorder.proxy.messages import UpstreamFailed
 from sidecar.recorder.proxy.recorder import Recorder
-from sidecar.recorder.proxy.steps import OpenStep
+from sidecar.recorder.proxy.steps import LiveStep, OpenStep, StepRequest
 from sidecar.recorder.recording.driver import StepDriver, StepDrivers
 from sidecar.recorder.recording.journal import CallJournal, CallRefused, fenced, in_review, journal_unavailable
 from sidecar.runtime.agent_state.runs import POLL_S
@@ -123,7 +124,7 @@ class RunTransactions:
             body = {"phase": CallPhase.READS, "call": 0, "run": self._run.number, **members}
             self._journal.append(body, may_wait=True)
 
-    async def rows_member(self, rows: object, pieces: Sequence[Json], request: Json) -> Json:
+    def rows_member(self, rows: object, pieces: Sequence[Json], request: Json) -> Json:
         """Returns the member for some rows, or {}. They stop at half of a task's size limit, as requests do.
 
         ``pieces`` are the transactions that they belong to, each with its ``target`` and its ``rows``.
@@ -133,7 +134,7 @@ class RunTransactions:
             return {}
         room = min(limit // 2 - owned.handoff.output if limit else inf, 2 * self._config.record.answer_bytes_max)
         if rows is None or 2 * len(write(rows)) > room:
-            await self._journal.note_unrecorded(pieces[0]["target"])
+            self._journal.append_unrecorded(pieces[0]["target"])
             return {}
         secrets = [*self._run.requests.secrets, *Fresh.parse(request.get("fresh", "")).secret_bytes()]
         results = [row[1] for each in pieces for row in each["rows"]]
@@ -179,6 +180,12 @@ class RunTransactions:
         self._append(self.recorded.check_file(target, database, counter))
         return {"counter": [value, self._driver.facts.wall_ms]}
 
+    async def note_counter(self, request: Json, calls: list[int]) -> None:
+        """Journals a file's change counter after the writes of a burst."""
+        with suppress(CallRefused):
+            if reading := await self.check_file(request):
+                self._append({"counted": calls, **reading})
+
     async def check(self, request: Json) -> Json:
         """Answers ``checked``, with a further query if the server has yet to tell something."""
         target, database = request["target"], request["database"]
@@ -201,7 +208,7 @@ class RunTransactions:
             self.recorded.give_up_others(target, database)
         return {"replays": self.recorded.has_any(target)}
 
-    async def note_reads(self, request: Json) -> None:
+    def note_reads(self, request: Json) -> None:
         """Appends reads. The commit of the intent or the output that follows covers them."""
         batch = uuid4().hex[:12]
         for each in request["reads"]:
@@ -209,7 +216,7 @@ class RunTransactions:
         reads = [
             {"id": f"{batch}.{at}"} | transaction.stored_read(each) for at, each in enumerate(request["reads"])
         ]
-        self._append(await self.rows_member(reads, reads, request) | transaction.ids_member(request["reads"]))
+        self._append(self.rows_member(reads, reads, request) | transaction.ids_member(request["reads"]))
         for each in request["reads"]:
             self.compare(each)
 
@@ -375,8 +382,8 @@ class DatabaseSession:
         if not self._writer.is_closing():
             self._writer.write(json.dumps(answer).encode() + b"\n")
 
-    async def _go(self) -> Json | None:
-        self._write({"go": True})
+    async def _go(self, members: Json) -> Json | None:
+        self._write({"go": True, **members})
         if frame := await self._frames.get():
             return dict(json.loads(frame))
         self._frames.put_nowait(b"")
@@ -384,6 +391,7 @@ class DatabaseSession:
 
     async def _answer(self, request: Json) -> Json:
         operation, token = request["op"], request["token"]
+        self._recorder.steps.catch_up()
         if operation == "parse":
             is_postgres = not request.get("is_sqlite")
             return await asyncio.to_thread(hook.parse_sql, request["text"], is_postgres=is_postgres)
@@ -400,13 +408,16 @@ class DatabaseSession:
         sql = await RunTransactions.of(self._config, self._recorder, token)
         request |= {"target": sql.target_for(request["target"])} if sql and "target" in request else {}
         if operation == "commit":
-            return await _Commit(self._config, request, sql, self._go).answer(self._recorder, self._hung_up)
+            return await _Commit(self._config, self._recorder, request, sql, self._go).answer(self._hung_up)
         if sql is None:
             if operation in ("hold", "stale") or (request.get("held") and not request.get("open")):
                 raise CallRefused("fenced", "this run has ended during a transaction that was being replayed")
             return {}
+        if operation == "reads":
+            sql.note_reads(request)
+            return {}
         answerers: dict[str, Callable[[Json], Awaitable[Json | None]]] = {
-            "checked": sql.check, "next": sql.next, "reads": sql.note_reads, "stale": sql.run_again,
+            "checked": sql.check, "next": sql.next, "stale": sql.run_again,
             "bypass": sql.note_bypass, "hold": sql.hold, "collided": sql.collided,
         }  # fmt: skip
         return sql.end(request) if operation == "end" else await answerers[operation](request) or {}
@@ -440,7 +451,7 @@ async def take_reads(config: Config, recorder: Recorder, request: Json) -> None:
     """Takes a ``reads`` request that has come by itself. Reads that are not journalled run again."""
     with suppress(CallRefused, StoreError):
         if (sql := await RunTransactions.of(config, recorder, request["token"])) is not None:
-            await sql.note_reads(request)
+            sql.note_reads(request)
 
 
 class _Commit(LocalPerformer):
@@ -453,43 +464,55 @@ class _Commit(LocalPerformer):
     answer to ``end``.
 
     Args:
-        go: lets the hook commit, and returns its report, or None if it has hung up.
+        go: lets the hook commit, with the members of ``Bursts.join``. Returns its report, or None after a hang-up.
     """
 
     MAY_BE_NEW, AWAITS_OUTCOME = True, False
 
     def __init__(
-        self, config: Config, request: Json, sql: RunTransactions | None, go: Callable[[], Awaitable[Json | None]]
-    ) -> None:
-        self._config, self._asked, self._sql, self._go = config, request, sql, go
-        self._answer: Json = {}
+        self, config: Config, recorder: Recorder, request: Json, sql: RunTransactions | None,
+        go: Callable[[Json], Awaitable[Json | None]],
+    ) -> None:  # fmt: skip
+        self._config, self._recorder, self._asked, self._sql, self._go = config, recorder, request, sql, go
+        self._answer, self._burst = Json(), Json()
         self._has_gone, self._hung_up = False, asyncio.Event()
         self._is_live = False  # it is the bookkeeping of a resumed run
 
-    async def answer(self, recorder: Recorder, closed: asyncio.Event) -> Json:
-        """Runs the commit as a step, and returns the last reply to the hook."""
-        asked, sql, mode = self._asked, self._sql, self._asked["mode"]
+    def _identify(self) -> tuple[StepRequest, dict[str, str]]:
+        """Returns the commit's request, and the text that it writes by place."""
+        asked, sql = self._asked, self._sql
         fields = ("database", "xid", "tables", "id", "wal", "verbs")
         members: Json = {"transaction": {name: asked[name] for name in fields if name in asked}}
         members |= transaction.statement_member(asked["summary"])
         members |= transaction.ids_member([asked]) | transaction.setup_member(asked["statements"])
         members |= {"recovered": asked["recovered"]} if asked.get("recovered") else {}
-        if mode == "live" and sql is not None:
-            members |= await sql.rows_member(asked["rows"], [asked], asked)
+        if asked["mode"] == "live" and sql is not None:
+            members |= sql.rows_member(asked["rows"], [asked], asked)
             sql.compare({"at": 0, "rows": asked["rows"] or (), "shown": asked["statements"]})
         repeatable = self._config.record.rules().repeatable if self._config.record.repeatable else ()
-        call = transaction.identify(asked, recorder.parser.context(), repeatable)
+        call = transaction.identify(asked, self._recorder.parser.context(), repeatable)
         written = asked["target"], asked.get("tables", ()), asked["statements"]
-        runs = recorder.runs_of(asked["token"].removesuffix("?"))
-        writes = {} if only_counts(asked["statements"]) else writes_of(*written, asked["values"])
-        judged, self._is_live = await recorder.steps.judge_write(runs, writes)
-        members |= judged | ({"inserts": inserts} if judged and (inserts := inserted_by(*written)) else {})
         members |= {"counters": added} if (added := counters(writes_of(*written, asked["statements"]))) else {}
-        call = replace(call, effect=Effect.REPEATABLE) if self._is_live else call
         request = self.request(call, asked["token"], transaction.body_of(asked), self._hung_up)
+        writes = {} if only_counts(asked["statements"]) else writes_of(*written, asked["values"])
+        return request._replace(members=members, sharers=asked.get("sharers", ())), writes
+
+    def _judged(self, request: StepRequest, judged: Json) -> StepRequest:
+        asked = self._asked
+        inserts = judged and inserted_by(asked["target"], asked.get("tables", ()), asked["statements"])
+        return request._replace(members=request.members | judged | ({"inserts": inserts} if inserts else {}))
+
+    async def answer(self, closed: asyncio.Event) -> Json:
+        """Runs the commit as a step, and returns the last reply to the hook."""
+        asked, sql, mode, recorder = self._asked, self._sql, self._asked["mode"], self._recorder
+        request, writes = self._identify()
+        runs = recorder.runs_of(asked["token"].removesuffix("?"))
+        judged, self._is_live = await recorder.steps.judge_write(runs, writes)
+        if self._is_live:
+            request = request._replace(call=replace(request.call, effect=Effect.REPEATABLE))
         watching = spawn(self._watch(closed))
         try:
-            await recorder.answer(request._replace(members=members, sharers=asked.get("sharers", ())))
+            await recorder.answer(self._judged(request, judged))
         except UpstreamFailed:
             if mode != "replayed" or sql is None:
                 raise
@@ -517,12 +540,29 @@ class _Commit(LocalPerformer):
         self._has_gone = True
         if self._sql is not None and not self._is_live:
             self._sql.note_write()
-        report = await self._go()
+        report = await self._go(self._burst)
         if report is None or "unsent" in report:
             raise UpstreamFailed("the transaction's process gave no outcome", sent=report is None)
         reading = {} if self._sql is None else await self._sql.check_file(self._asked)
-        status = transaction.FAILED_STATUS if report["failed"] else HTTPStatus.OK
-        return Answer(write({"outcome": report["outcome"], **reading}), "application/json", status)
+        return self.answer_in(report | reading)
+
+    def answer_in(self, report: Json) -> Answer:
+        """See ``LocalPerformer.answer_in``."""
+        status = transaction.FAILED_STATUS if report.pop("failed") else HTTPStatus.OK
+        return Answer(write(report), "application/json", status)
+
+    def on_sent(self, live: LiveStep, intent: Json) -> None:
+        """See ``Performer.on_sent``. Postgres has no bursts, because it can settle a commit that is in doubt."""
+        asked, sql = self._asked, self._sql
+        if sql is not None and asked["target"].startswith(f"{DATABASES}/"):
+            request_of = partial(self._request_in_burst, live.step)
+            target = Target(request_of, sql.note_reads, lambda calls: spawn(sql.note_counter(asked, calls)))
+            self._burst = self._recorder.bursts.join(live.step, intent, asked, target)
+
+    def _request_in_burst(self, opener: OpenStep, asked: Json) -> StepRequest:
+        commit = _Commit(self._config, self._recorder, asked, self._sql, self._go)
+        request, writes = commit._identify()
+        return commit._judged(request, opener.driver.judge_write(writes))
 
     async def confirm(self) -> None:
         """See ``LocalPerformer.confirm``. The last reply, which stays empty, tells the hook."""

@@ -192,9 +192,12 @@ class RunDatabases:
 def send_reads(token: str, pieces: list[dict[str, Any]]) -> None:
     """Has reads journalled. If the token is in doubt, the sidecar takes them only from the one run at work."""
     statements = [*{each for piece in pieces for each in piece["shown"]}]
+    request = {"op": "reads", "token": token, "reads": pieces, "statements": statements}
+    if (run := runs.current()) and run.token == token and run.bursts and run.bursts.add_reads(request):
+        return
     # After an error they run again, and the sidecar keeps them from seeing the run's own writes.
     with suppress(RuntimeError), Channel(is_async=False) as channel:
-        channel.tell({"op": "reads", "token": token, "reads": pieces, "statements": statements})
+        channel.tell(request)
         finish(channel.answer())
 
 

@@ -13,7 +13,7 @@ from _thread import RLock
 from contextlib import ExitStack, suppress
 from contextvars import ContextVar
 
-from .. import proxy, runs
+from .. import bursts, proxy, runs
 from ..drawn import caches
 from ..lazy import TYPE_CHECKING, Any, Lazy
 from ..patching import Harmless, finish
@@ -685,16 +685,19 @@ class Link:
     async def _commit(
         self, driver: Driver, act: Callable[[], Awaitable[Any]], shares: list[Share], xid: dict[str, str]
     ) -> Any:
-        """Commits after the intent of each live share is durable, and returns after their outcomes are."""
+        """Commits after the sidecar has the intent of each live share, and returns when it has their outcomes."""
         failure: BaseException | None = None
         with ExitStack() as stack:
-            going, is_done = [], False
+            going, is_done, mark = [], False, None
             try:
                 for share in shares:
-                    channel = stack.enter_context(Channel(is_async=driver.is_async))
                     request = share.commit_request("replayed" if share.held else "live", {} if share.held else xid)
-                    request["sharers"] = [each.token for each in shares]
-                    if "go" in (answer := await _ask_to_commit(channel, request)):
+                    request["sharers"], burst = [each.token for each in shares], bursts.of(share.run)
+                    if request["sharers"] == [share.run.token] and (mark := burst.begin(self._target, request)):
+                        break
+                    channel = stack.enter_context(Channel(is_async=driver.is_async))
+                    if "go" in (answer := await _ask_to_commit(channel, request := request | burst.ask())):
+                        burst.note_go(self._target, request, answer)
                         going.append(channel)
                     else:
                         is_done |= not share.held
@@ -711,7 +714,7 @@ class Link:
                 raise
             if is_done or failure:
                 await self._discard(driver)
-            value, own_failure = await attempt(act)
+            value, own_failure = await (_act_in_burst(driver, act, shares[0].run, mark) if mark else attempt(act))
             for channel in going:
                 await _report_outcome(
                     channel, stored_failure(driver, own_failure) if own_failure else "{}", own_failure
@@ -750,6 +753,19 @@ async def _ask_to_commit(channel: Channel, request: dict[str, Any]) -> dict[str,
         if not isinstance(error, Exception):  # cancelled, perhaps just as the sidecar said go
             channel.tell({"unsent": True})
         raise
+
+
+async def _act_in_burst(
+    driver: Driver, act: Callable[[], Awaitable[Any]], run: runs.Run, mark: dict[str, Any]
+) -> tuple[Any, Exception | None]:
+    """Like ``attempt``, and reports the outcome."""
+    report: dict[str, Any] = {"interrupted": True}
+    try:
+        value, failure = await attempt(act)
+        report = {"outcome": stored_failure(driver, failure) if failure else "{}", "failed": failure is not None}
+        return value, failure
+    finally:
+        bursts.of(run).end(mark, report, has_failed=report.get("failed", True))
 
 
 async def _report_outcome(channel: Channel, outcome: str, failure: Exception | None) -> None:
