@@ -11,6 +11,7 @@ import re
 import shlex
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import product
+from math import prod
 from typing import Any, Final, NamedTuple
 
 from bridge.jsontext import Json, write
@@ -231,7 +232,9 @@ CASES: Final[Mapping[str, Case]] = {
             Choice(
                 "done", "The earlier run has already done this, or it must not be done",
                 "It is not sent. The agent gets the result that you give, or else the earlier call's answer, or "
-                "else an empty one, and may report that the call succeeded.", takes_result=True,
+                "else an empty one, and may report that the call succeeded. Without a result, this also holds for "
+                "each later call that differs from a recorded effect only in the same JSON members or headers.",
+                takes_result=True,
             ),
             Choice(
                 "not_done", "It is needed in addition to what the earlier run did, or you have undone that",
@@ -644,13 +647,17 @@ CASES: Final[Mapping[str, Case]] = {
 _UNKNOWN: Final = Case(
     MAY_RUN, "This release does not know the reason.", "Use a newer dhp-sidecar.", (), "", subject="the task"
 )
+_REMINDER: Final = (
+    "You have allowed this in the last review, and the stopped run has done it again: {} If you had undone its "
+    "changes, undo them again before you answer."
+)
 _END: Final = "The task ends as failed, and its client is told why. Nothing is sent or undone."
 
 
 def case_of(review: Mark, mark: Mark) -> Case:
     """Returns the words for one mark of a review. A review without marks has the empty one."""
     reason, call = mark.get("reason", review.get("reason")), str(mark.get("call", ""))
-    is_sql = kind_of_entry(mark) is StepKind.SQL
+    is_sql, about = kind_of_entry(mark) is StepKind.SQL, mark or review
     variants = {
         "unused": "happened" in mark,
         "sql_collision": mark.get("use") == COLLIDES,
@@ -664,19 +671,25 @@ def case_of(review: Mark, mark: Mark) -> Case:
         "shared": "shared" in mark,
         "unchecked": "unchecked" in mark,
         "fork": "fork" in review,
-        "hung": "hung" in review,
-        "unobserved": "unobserved" in review,
-        str(review.get("cause")): "cause" in review,
+        "hung": "hung" in about,
+        "unobserved": "unobserved" in about,
+        str(about.get("cause")): "cause" in about,
         "receipt": not call,
     }
     names = (*(f"{reason}/{name}" for name, holds in variants.items() if holds), reason)
     return next((CASES[name] for name in names if name in CASES), _UNKNOWN)
 
 
+def is_condition(review: Mark, mark: Mark) -> bool:
+    """Returns whether a mark asks only if the task may go on. Its yes is stored as ``not_done``."""
+    return bool(mark) and [choice.answer for choice in case_of(review, mark).choices] == ["resolve"]
+
+
 def replied(review: Mark, mark: Mark, answer: str) -> str:
     """Returns a step's question with the reply that ``done`` or ``not_done`` is to it."""
     question = case_of(review, mark).question
-    return f"{question} {'No' if answer == QUESTIONS[question] else 'Yes'}"
+    is_no = answer == QUESTIONS[question] and not is_condition(review, mark)
+    return f"{question} {'No' if is_no else 'Yes'}"
 
 
 def takes_response(mark: Mark) -> bool:
@@ -691,7 +704,11 @@ def takes_response(mark: Mark) -> bool:
 def summary(review: Mark) -> str:
     """Returns what happened, for a review's ``detail``."""
     marks = review.get("effects") or [{}]
-    return " ".join({case_of(review, each).happened.format_map(_words(each or review)): None for each in marks})
+    return " ".join(dict.fromkeys(_happened(review, mark) for mark in marks))
+
+
+def _happened(review: Mark, mark: Mark) -> str:
+    return (mark or review).get("detail") or case_of(review, mark).happened.format_map(_words(mark or review))
 
 
 def described(review: Json) -> Json:
@@ -714,7 +731,8 @@ def advice(task: str, review: Mark, options: Sequence[str] = ()) -> Json:
 
     Returns:
         ``questions``, each with its ``choices``; for several questions, the ``commands`` that answer them all;
-        and ``otherwise``, the choice that ends the task. A choice has a ``command`` if it is enough by itself.
+        ``otherwise``, the choice that ends the task; and ``reminders`` of the earlier answers that still apply.
+        A choice has a ``command`` if it is enough by itself.
     """
 
     def command(action: str, *words: str) -> str:
@@ -732,7 +750,7 @@ def advice(task: str, review: Mark, options: Sequence[str] = ()) -> Json:
             each["command"] = command(
                 f"review {'accept' if each['answer'] == 'accept' else 'resolve'}", *each["arguments"]
             )
-    elif 2 ** len(questions) <= _COMBINED_MAX:
+    elif prod(map(len, choices)) <= _COMBINED_MAX:
         commands = [
             command("review resolve", *(w for c in one for w in c["arguments"])) for one in product(*choices)
         ]
@@ -748,7 +766,9 @@ def advice(task: str, review: Mark, options: Sequence[str] = ()) -> Json:
     if review.get("reason") == "bad_evidence":  # every order would add an entry
         choices[0][0]["command"] = command_line("restore", ["--force", "BACKUP"], options)
         otherwise |= {"then": _ABANDON, "command": command("show", "--all")}
-    return {"questions": questions, "commands": commands, "otherwise": otherwise if all(choices) else None}
+    reminders = [_REMINDER.format(_happened(review, mark)) for mark in review.get("allowed", ())]
+    ending = otherwise if all(choices) else None
+    return {"questions": questions, "commands": commands, "otherwise": ending, "reminders": reminders}
 
 
 def command_line(action: str, words: Sequence[str], options: Sequence[str]) -> str:
@@ -768,7 +788,7 @@ def _question(review: Mark, mark: Mark, verify: str) -> Json:
         differs.append(f"it differs from the earlier call at {where}")
     if "skipped" in mark:
         differs.append(f"the re-run has skipped {', '.join(mark['skipped'])}")
-    happened = case.happened.format_map(words) if mark else review.get("detail") or case.happened
+    happened = _happened(review, mark)
     if review.get("asked") is not None:
         happened += f" It asks with {write(review['asked']).decode()}"
     return {
@@ -778,7 +798,9 @@ def _question(review: Mark, mark: Mark, verify: str) -> Json:
         "differs": differs,
         "check": case.check.format(**words, verify=verify),
         "choices": [
-            each._asdict() | {"reply": case.reply(each), "arguments": _arguments(case.reply(each), step)}
+            each._asdict()
+            | {"reply": case.reply(each), "arguments": _arguments(case.reply(each), step)}
+            | ({"answer": "not_done"} if is_condition(review, mark) else {})
             for each in case.choices
         ],
         "avoid": case.avoid.format_map(words),

@@ -187,7 +187,10 @@ class ReviewBody(TypedDict, total=False):
     detail: str
     attempt: int  # the number of the run in question
     effects: list[Json]  # the marks to settle
+    allowed: list[Json]  # see ``review.together``
     notice: Json  # see ``TaskFold.apply_review_notice``
+    message: Json  # for that notice's status. It lies apart, since release 0.6.0 would put it into the history
+    told: bool  # streams have had such a message in this turn
     asked: Any  # the details of a worker's request for an approval
     expires_ms: int  # when that request expires
 

@@ -4,6 +4,9 @@ An effect that was begun and has no receipt is *unknown*: repeating it may pay t
 at all. The handoff waits in ``review`` until an operator states whether each such effect happened. A resolution
 must cover exactly the effects under review, and records the attempt that it refers to.
 
+One review has every question that is known when the task stops. Some are about no effect, and ask only whether the
+task may go on. Such a *condition* is a review's whole body if it is alone, and one of its marks otherwise.
+
 Agents report an effect as a *mark*: ``{step, phase, key?, result?}``.
 """
 
@@ -14,7 +17,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Any, Final
 
-from bridge.advice import described, takes_response
+from bridge.advice import described, is_condition, takes_response
 from bridge.errors import Unsettled
 
 Mark = Mapping[str, Any]
@@ -37,6 +40,44 @@ def open_question(attempt: int, marks: Iterable[Mark]) -> dict[str, Any] | None:
     return described({"reason": "unknown_effect", "attempt": attempt, "effects": unsure})
 
 
+def together(reviews: Iterable[Mark | None], earlier: Mark | None = None) -> dict[str, Any] | None:
+    """Returns one review with the questions of several, or None if there are none.
+
+    Args:
+        reviews: the bodies. The first gives the reason, and wins if two ask about the same step.
+        earlier: the review that has let the stopped run begin. The repeats that it has allowed are not asked about
+            again, but listed as ``allowed``.
+    """
+    found, marks = [*filter(None, reviews)], dict[str, Mark]()
+    if not found:
+        return None
+    for mark in (mark for review in found for mark in questions(review)):
+        marks.setdefault(mark["step"], mark)
+    before = {mark["step"]: mark for mark in questions(earlier)} if earlier else {}
+    allowed = [mark for step, mark in marks.items() if _is_covered(mark, before.get(step, {}))]
+    if len(allowed) == len(marks):
+        allowed = []
+    asked = [mark for mark in marks.values() if mark not in allowed]
+    reminder = {"allowed": allowed} if allowed else {}
+    if asked == questions(found[0]):
+        return {**found[0], **reminder}
+    fork = {"fork": True} if "fork" in found[0] else {}
+    return described({"reason": found[0]["reason"], "effects": asked, **fork, **reminder})
+
+
+def questions(review: Mark) -> list[Mark]:
+    """Returns a mark for each thing that a review's resolution settles."""
+    if marks := review.get("effects"):
+        return [*marks, *review.get("allowed", ())]
+    step = "-".join(filter(None, (review.get("reason"), review.get("cause"))))
+    return [{"step": step, **review}, *review.get("allowed", ())]
+
+
+def _is_covered(mark: Mark, earlier: Mark) -> bool:
+    is_alike = "places" in earlier and ("unobserved" in earlier or "unobserved" not in mark)
+    return is_alike and {*mark["places"]} <= {*earlier["places"]}
+
+
 def resolution(
     review: Mark, by: str, done: Mapping[str, Any], not_done: AbstractSet[str], responses: Mapping[str, Any] = {}
 ) -> dict[str, Any]:
@@ -55,6 +96,11 @@ def resolution(
     """
     done = {**done, **dict.fromkeys(responses)}
     reviewed = {str(each["step"]): each for each in review.get("effects") or ()}
+    conditions = {step for step, mark in reviewed.items() if is_condition(review, mark)}
+    if refused := sorted(conditions & done.keys()):
+        raise Unsettled(refused, "about no effect, and so cannot be done")
+    if conditions == reviewed.keys():  # as for one of them, the order to go on says it all
+        not_done = not_done | conditions
     if both := sorted(not_done & done.keys()):
         raise Unsettled(both, "marked as both done and not done")
     if unknown := sorted((not_done | done.keys()) - reviewed.keys()):
@@ -70,6 +116,7 @@ def resolution(
         if step not in responses
     ]
     given = [{**reviewed[step], "phase": DONE, "response": each} for step, each in responses.items()]
+    effects += [{**mark, "phase": NOT_DONE} for mark in review.get("allowed", ())]
     body = {"by": by, "attempt": review.get("attempt", 0), "effects": effects}
     return body | ({"responses": given} if given else {})
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from bridge.calls.stored.ledger import CallPhase
-from bridge.entries import BoundBody, ReviewBody
+from bridge.entries import BoundBody
 from bridge.lifecycle import answered
 
 UNRECORDED: Final = "unrecorded"
@@ -147,11 +147,11 @@ class Coverage:
         """Notes that no agent has begun the newest run."""
         self.is_unconfirmed = False
 
-    def on_resolved(self, review: ReviewBody) -> None:
-        """Applies the end of a review. Any other review of a run without a sign has come before its message."""
+    def on_resolved(self, question: Mapping[str, Any]) -> None:
+        """Applies a question's answer. A review of a run without a sign has come before its message."""
         self.is_unconfirmed = False
-        if review.get("reason") == UNRECORDED:
-            self.has_gap |= "unobserved" in review
+        if question.get("reason") == UNRECORDED:
+            self.has_gap |= "unobserved" in question
             self.unreviewed, self.has_unreviewed_gap = set(), False
 
     def _note_gap(self, *, holds: bool) -> None:

@@ -37,7 +37,7 @@ from bridge.lifecycle.push import PUSHES, Outbox
 from bridge.lifecycle.queue import Place
 from bridge.lifecycle.sender import Sender
 from bridge.lifecycle.states import TRANSITIONS, State
-from bridge.review import decisions
+from bridge.review import decisions, questions
 from bridge.step_kinds import StepKind
 
 _SHOW_NO_WORK = (
@@ -72,6 +72,7 @@ class Handoff:
         grants: bodies of the ``answered`` entries about credentials, in order.
         cancel: body of the first ``cancel`` entry; the request survives a change of owner.
         review: body of the ``review`` entry that is waiting for an operator.
+        last_review: that of the newest resolved one in this turn.
         reviews: how many it has had, which is the number of the open one.
         terminal: kind of the terminal entry.
         answered: messageIds whose response was sent in full.
@@ -112,6 +113,7 @@ class Handoff:
     grants: list[Json] = field(default_factory=list)
     cancel: CancelBody | None = None
     review: ReviewBody | None = None
+    last_review: ReviewBody | None = field(default=None, kw_only=True)
     reviews: int = field(default=0, kw_only=True)
     terminal: Kind | None = None
     answered: dict[str, bool] = field(default_factory=dict)
@@ -359,6 +361,7 @@ def _step(handoff: Handoff, entry: Entry, body: StepBody) -> None:
 def _on_suspended(handoff: Handoff, _: Entry, __: Json) -> None:
     # A message sent before the agent's question does not answer it and must not resume the task.
     handoff.due, handoff.forwards = {}, {}
+    handoff.last_review = None
 
 
 def _cancel(handoff: Handoff, _: Entry, body: CancelBody) -> None:
@@ -403,12 +406,13 @@ def _on_review(handoff: Handoff, _: Entry, body: ReviewBody) -> None:
 
 
 def _on_resolved(handoff: Handoff, _: Entry, body: ResolvedBody) -> None:
+    asked = questions(handoff.review) if handoff.review is not None else []
     if handoff.calls is not None:
-        handoff.calls.settle(decisions(body), (handoff.review or {}).get("reason", ""))
-    if handoff.review is not None:
-        handoff.coverage.on_resolved(handoff.review)
-        handoff.sender.on_resolved(handoff.review)
-    handoff.review = None
+        handoff.calls.settle(decisions(body), [question.get("reason", "") for question in asked])
+    for question in asked:
+        handoff.coverage.on_resolved(question)
+        handoff.sender.on_resolved(question)
+    handoff.last_review, handoff.review = handoff.review, None
 
 
 def _call(handoff: Handoff, entry: Entry, body: Json) -> None:

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from bridge.advice import described
 from bridge.calls.stored.ledger import CallPhase
-from bridge.entries import DispatchedBody, ReviewBody
+from bridge.entries import DispatchedBody
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import Json
 from bridge.lifecycle import answered
@@ -96,9 +96,9 @@ class Sender:
         if (has_response and not self.lost_ms) or kind in _SHOW_ID_IS_KNOWN or kind is Kind.EXPIRED:
             self.session = ""
 
-    def on_resolved(self, review: ReviewBody) -> None:
-        """Applies the end of a review."""
-        if review.get("reason") == UNCONFIRMED:
+    def on_resolved(self, question: Mapping[str, Any]) -> None:
+        """Applies the answer to a review's question."""
+        if question.get("reason") == UNCONFIRMED:
             self.doubt, self.is_confirmed = "", True
 
     def _on_record(self, record: answered.Record, at_ms: int) -> None:

@@ -57,7 +57,7 @@ class Plan(NamedTuple):
         repeats: something unrecorded that is no bookkeeping happens again, such as a write before the first call.
         renames: the message gets a new id, since the agent may take it for a duplicate.
         from_answer: this run and all later ones are sent only the client's last answer.
-        review: the body of the ``review`` entry that must come first, or None.
+        reviews: the conditions that an operator must accept first.
     """
 
     skipped: Sequence[int] = ()
@@ -71,7 +71,12 @@ class Plan(NamedTuple):
     repeats: bool = False
     renames: bool = False
     from_answer: bool = False
-    review: Json | None = None
+    reviews: Sequence[Json] = ()
+
+    @property
+    def review(self) -> Json | None:
+        """The first of those, which stops the run."""
+        return next(iter(self.reviews), None)
 
     def entry(self, run: int) -> Json:
         """Returns the body of its entry."""
@@ -188,8 +193,9 @@ class TaskWork:
             self._events.append((position, 0))
             self._suspended_at = position if kind is Kind.SUSPENDED else self._suspended_at
         elif kind is Kind.RESOLVED:
-            self._allowed |= self._asked_at
+            self._allowed, self._asked_at = self._allowed | self._asked_at, {}
             for effect in body.get("effects") or ():
+                self._allowed |= {effect["cause"]: effect["until"]} if "until" in effect else {}
                 self._allowed |= {REPEATED: position} if effect["step"] == OPEN_QUESTION else {}
                 step = self._steps.get(int(number) if (number := effect["step"][5:]).isdecimal() else 0)
                 if step is not None:
@@ -353,12 +359,10 @@ class TaskWork:
         dropped = {*dirty, *books, *self._inside(skipped, rounds), *self._not_its_own(strays, rounds)}
         private = bookkeeping.private_directories(places, (), "")
         doubted = [(at, use) for at, use in uses if not _overwrites_after_loop(at, use, rounds, private)]
-        if not self.may_repeat and (review := self._review(task, rounds, doubted)) is not None:
-            return Plan(review=review)
-        if not (self.may_repeat or self.is_allowed(MEMORY)) and (mixed := self._mixed_uses(skipped, uses, books)):
-            return Plan(review=review_of(mixed, MEMORY))
-        if undone := self._undone_counts(places, own_writes):
-            return Plan(review=review_of(undone, "undone"))
+        doubts = {} if self.may_repeat else self._repeated_uses(task, rounds, doubted)
+        if not (self.may_repeat or self.is_allowed(MEMORY)):
+            doubts[MEMORY] = self._mixed_uses(skipped, uses, books)
+        doubts["undone"] = self._undone_counts(places, own_writes)
         dropped |= self._live_reads(dropped)
         sides = [loop.calls[0].call for loop in task.loops if not loop.uses_tools and has_loop]
         withheld, omitted = self._withheld(rounds, skipped, dropped, books)
@@ -375,6 +379,7 @@ class TaskWork:
             sorted(dirty), sorted(dropped - {*sides}), [*sides, *closing], sorted(withheld), sorted(omitted),
             names, sorted(places), files,
             repeats=repeats, renames=bool(self.turned_away), from_answer=self.from_answer,
+            reviews=[review_of(found, cause) for cause, found in doubts.items() if found],
         )  # fmt: skip
 
     def uses_outside_rounds(self, task: TaskLoops, places: Collection[str], *, from_turn: bool) -> list[Use]:
@@ -468,18 +473,24 @@ class TaskWork:
         replayed = {step.target for call, step in redis.items() if step.is_effect and call not in dropped}
         return {call for call, step in redis.items() if step.target not in replayed}
 
-    def _review(self, task: TaskLoops, rounds: Sequence[_Round], uses: Sequence[tuple[int, Use]]) -> Json | None:
-        allowed = max(self._allowed.get(cause, 0) for cause in ("cut", "signed"))
-        uses = [(at, use) for at, use in uses if at > allowed]
+    def _repeated_uses(
+        self, task: TaskLoops, rounds: Sequence[_Round], uses: Sequence[tuple[int, Use]]
+    ) -> dict[str, list[Use]]:
+        """Returns by cause the uses in rounds that would run again, unless an operator has allowed that."""
+        found: dict[str, list[Use]] = {"cut": [], "signed": []}
         current = [span for span in rounds if span.loop.turn == task.turn]
-        if cut := [use for at, use in uses if self._is_cut(at, current) and not _is_beside(at, use, current)]:
-            return review_of(cut, "cut")
         kept = [span for span in rounds if span.is_finished and not span.loop.may_skip(span.call)]
         skipped = [span for span in rounds if span.loop.may_skip(span.call)]
-        if repeated := [(at, use) for at, use in uses if _around(at, kept) and not _around(at, skipped)]:
-            is_signed = any(span.call.is_signed for span in _around(repeated[0][0], kept))
-            return review_of((use for _, use in repeated), "signed" if is_signed else "cut")
-        return None
+        for at, use in uses:
+            if self._is_cut(at, current) and not _is_beside(at, use, current):
+                cause = "cut"
+            elif _around(at, kept) and not _around(at, skipped):
+                cause = "signed" if any(span.call.is_signed for span in _around(at, kept)) else "cut"
+            else:
+                continue
+            if at > self._allowed.get(cause, 0):
+                found[cause].append(use)
+        return found
 
     def _mixed_uses(
         self, skipped: Sequence[_Round], uses: Sequence[tuple[int, Use]], books: Collection[int]

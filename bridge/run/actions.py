@@ -260,8 +260,6 @@ class Review(Action):
 class ReviewCalls(Action):
     """Appends a ``review`` of the calls that ``Facts.has_unsettled_calls`` has found."""
 
-    rerun: bool
-
 
 @dataclass(frozen=True, slots=True)
 class NoteDrain(Action):

@@ -6,12 +6,12 @@ run is never started twice.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, CANCELED, FAILED, INPUT_REQUIRED
 from bridge.a2a.protocol.faults import ERRORS, error_object
 from bridge.advice import described
-from bridge.entries import ReviewBody
 from bridge.jsontext import Json
 from bridge.lifecycle import recovery
 from bridge.lifecycle.states import FINAL, State
@@ -66,7 +66,7 @@ CANCELED_TEXT = "Canceled by the client."
 _TASK_NOT_FOUND = ERRORS["TaskNotFound"].jsonrpc
 
 
-def doubts_only_output(review: ReviewBody | None) -> bool:
+def doubts_only_output(review: Mapping[str, object] | None) -> bool:
     """Returns whether an operator may end this review by accepting the task's output as its result."""
     return (review or {}).get("reason") in (UNREAD_RESULT["reason"], UNPROVEN_END["reason"])
 
@@ -110,7 +110,7 @@ def recover(run: Run, command: on.Recover, facts: Facts) -> Step:
         case recovery.Cancel():
             return run, [do.Deliver(on.Cancel())]
         case recovery.Review() if facts.has_unsettled_calls(rerun=True):
-            return _leave(run, RunPhase.REVIEW, do.ReviewCalls(rerun=True))
+            return _leave(run, RunPhase.REVIEW, do.ReviewCalls())
         case recovery.DeadLetter(reason="unacknowledged" | "no_agent" as reason):
             return _leave(run, RunPhase.DONE, do.Expire(reason))
         case recovery.DeadLetter():
@@ -126,7 +126,7 @@ def recover_review(run: Run, command: on.Recover, _: Facts) -> Step:
 
 def _rerun(run: Run, request: Request, facts: Facts) -> Step:
     if facts.has_unsettled_calls(rerun=True):
-        return _leave(run, RunPhase.REVIEW, do.ReviewCalls(rerun=True))
+        return _leave(run, RunPhase.REVIEW, do.ReviewCalls())
     new, detach = _leave(run, RunPhase.PREPARING)
     new = new._replace(request=request, queued=run.queued, broken=run.broken, resent=run.resent + run.forwarded)
     return new, [*detach, do.Prepare()]
@@ -221,7 +221,7 @@ def committed(run: Run, _: on.Committed, facts: Facts) -> Step:
         return _read_task(run)
     # The run's calls were cut when its sidecar died, and it may be about to send an effect again.
     if facts.has_unsettled_calls(rerun=False):
-        return _leave(run, RunPhase.REVIEW, do.Attach(), do.ReviewCalls(rerun=False))
+        return _leave(run, RunPhase.REVIEW, do.Attach(), do.ReviewCalls())
     return _after([do.Attach()], _read_task(run._replace(recording=True)))
 
 
@@ -791,7 +791,7 @@ def _exit(run: Run, facts: Facts) -> Step:
     if exit_.body is not None:
         return _leave(run, RunPhase.REVIEW, do.Review(exit_.body), alive=True)
     if facts.has_unsettled_calls(rerun=True):
-        return _leave(run, RunPhase.REVIEW, do.ReviewCalls(rerun=True), alive=True)
+        return _leave(run, RunPhase.REVIEW, do.ReviewCalls(), alive=True)
     return _suspend(run) if suspended else _leave(run, RunPhase.IDLE, alive=True)
 
 

@@ -22,7 +22,7 @@ from bridge.jsontext import Json
 from bridge.lifecycle.queue import was_turned_away
 from bridge.review import DONE, decisions
 from bridge.steps.model import Delivery, Outcome, Step
-from bridge.steps.records import Recording, varying_words
+from bridge.steps.records import PATHS_MAX, Recording, varying_words
 from bridge.steps.replaced_ids import ReplacedIds, ids_in
 from bridge.steps.sessions import UNKNOWN, Sessions
 
@@ -425,9 +425,20 @@ class History:
             earlier.replaced = is_same or earlier.key == recording.key
             recording.answer_at = 0 if has_result else earlier.answer_at
             recording.take_place_of(earlier)
+            if not has_result:
+                self._excuse(recording.miss_paths, after=earlier)
         given = {"result": effect.get("result"), "response": effect.get("response")}
         recording.result = None if recording.answer_at else given
         self._note_effect(recording)
+
+    def _excuse(self, paths: Sequence[str], after: Recording) -> None:
+        """Lets the later effects differ where an operator has let one differ, if those places are narrow."""
+        if len(paths) >= PATHS_MAX or not all(path.startswith(("$.", "$[", "(header ")) for path in paths):
+            return
+        for each in self._open.values():
+            is_later = each.call > after.call and each.answer_at and not (each.is_copied or each.resolved)
+            if is_later and each.effect.guarded:
+                each.varying_paths = {*each.varying_paths, *paths}
 
     def _give_sessions_up(self, target: str) -> None:
         """An operator has let the task go on in a new session, which later runs continue as usual."""

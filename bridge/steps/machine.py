@@ -83,6 +83,10 @@ class Machine:
         """Whether ``Output`` could change anything now. If not, the driver need not report it."""
         return self.has_failures or bool(self._waiting)
 
+    @property
+    def _has_held(self) -> bool:
+        return any(request.phase is Phase.DONE for request in self._holds)
+
     def progress(self, facts: Facts, answers: int | None) -> do.Progress:
         """Returns how far the run has come, if it has been given this many of the client's answers."""
         history, asked, given = self.history, self.history.last_asked, self._released
@@ -202,6 +206,8 @@ class Machine:
             request, facts
         ):
             return deadline
+        if self._has_held:  # so that one review asks about both
+            return 0
         return self._effect_deadline(request, self.history.unused_effects(from_turn=facts.from_turn), facts)
 
     def _due_ms(self, recording: Recording) -> int:
@@ -499,7 +505,10 @@ class Machine:
             return do.Refuse(request, "max_tokens", text, stops=True)
         if request.overspent:
             return do.Refuse(request, "max_usd", request.overspent, stops=True)
-        if facts.is_halting and not step.parent:  # a step in flight is finished with those inside it
+        joins_review = bool(request.hold) and self._has_held
+        if facts.is_halting and not (
+            step.parent or joins_review
+        ):  # a step in flight is finished with those inside it
             return do.Refuse(request, "fenced", "", stops=True)
         if request.hold == DIVERGED and policy.on_divergence == "refuse" and self.history.is_overruled:
             text = f"the re-run has diverged after an effect, so {step.label} is not sent"

@@ -167,7 +167,7 @@ class Recording:
             parent=intent.parent,
             is_optional=intent.optional,
             kind=intent.kind,
-            outline=intent.outline if intent.reason == DIVERGED else None,
+            outline=intent.outline if intent.reason == DIVERGED or intent.effect else None,
             miss_paths=miss.paths,
         )
 
@@ -213,9 +213,12 @@ class Recording:
 
         A label alone does not tell two payments apart, because it leaves their bodies out and masks their ids.
         """
-        if not self.may_stand_for(call):
+        is_alike = bool(self.varying_paths) and self.label == call.label and self.has_caller_of(call)
+        if not (is_alike or self.may_stand_for(call)):
             return False
         paths = call.differences(self.outline) if self.outline else ()
+        if not (paths or self.matches_by_label):
+            return False
         return all(any(is_within(path, each) for each in self.varying_paths) for path in paths)
 
     def may_stand_for(self, call: Step) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 import orjson
 
-from bridge.advice import Choice, Mark, case_of, quoted, takes_response
+from bridge.advice import Choice, Mark, case_of, is_condition, quoted, takes_response
 from bridge.review import DONE, NOT_DONE
 from sidecar.base.errors import ConfigError
 from sidecar.base.records import Json
@@ -25,6 +25,8 @@ def order_of(review: Json, args: argparse.Namespace) -> tuple[str, Json]:
     done, not_done, responses = results(args.done, marks), [*args.not_done], Json()
     if not review:  # the sidecar says why there is none
         return "resolve", {"done": done, "not_done": tuple(not_done)}
+    if args.yes == [""] and not args.no and marks and all(is_condition(review, mark) for mark in marks.values()):
+        return "resolve", {}
     if args.yes and args.no and not marks:
         raise ConfigError("the review has one question, and both --yes and --no are given", _SHOW)
     given = {name: [*getattr(args, name)] for name in ("result", "status", "header")}
@@ -34,7 +36,7 @@ def order_of(review: Json, args: argparse.Namespace) -> tuple[str, Json]:
         answer = _choice(review, marks.get(step, {}), reply).answer
         if answer == DONE:
             done.setdefault(step, None)
-        elif answer == NOT_DONE:
+        elif answer == NOT_DONE or is_condition(review, marks.get(step, {})):
             not_done.append(step)
         elif answer == "accept":
             return answer, {}

@@ -123,6 +123,7 @@ def advice_lines(advice: Json, widest: int = sys.maxsize) -> Iterator[str]:
             if choice["takes_result"]:
                 example = quoted(f"{question['step']}=" * (len(advice["questions"]) > 1) + '{"id": 17}')
                 yield f"      To give a result, add it as JSON, XML or text: --result {example}"
+    yield from (visible(reminder, sys.maxsize) for reminder in advice["reminders"])
     if advice["commands"]:
         yield "One command must have an answer for each question:"
         yield from (f"      {each}" for each in advice["commands"])

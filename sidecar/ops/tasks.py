@@ -168,7 +168,8 @@ def _print_advice(screen: CommandOutput, review: Json, found: Json) -> None:
 def _print_consequences(screen: CommandOutput, review: Json, done: Json) -> None:
     for mark in review.get("effects") or ():
         answer = DONE if mark["step"] in done else NOT_DONE
-        then = "".join(f" {each.then}" for each in case_of(review, mark).choices if each.answer == answer)
+        choices = case_of(review, mark).choices
+        then = "".join(f" {each.then}" for each in choices if each.answer in (answer, "resolve"))
         if done.get(mark["step"]) is not None:
             then = " Your result is stored, and the step is not repeated."
         screen.line(f"  {visible(str(mark['step']), _WIDEST)}: {replied(review, mark, answer)}.{then}")

@@ -146,7 +146,7 @@ class Printer:
         if self.state == COMPLETED or self.state in INTERRUPTED:
             if text not in self._texts.values():
                 self._answer("", text)
-        elif text and text != self._last_note:
+        elif text and text != self._last_note and REVIEW not in object_at(message, "metadata"):
             self._last_note = text
             self._progress[text] += 1
             self.note("(repeated) " * (self._progress[text] <= self._earlier_progress[text]) + text)

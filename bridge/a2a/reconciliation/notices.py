@@ -3,8 +3,8 @@
 Every client must get them, so they are attached to events that clients merge into the task's metadata anyway: a
 Task, a status update or a reply. The sidecar adds no text to the agent's answer.
 
-Only a review has events of its own, because its task sends no others. They have no message: clients put a status
-message into the history, and a parent agent puts it into its prompt.
+Only a review has events of its own, because its task sends no others. Its status has a message, which a stream
+gets once in a turn, and which never enters the history.
 """
 
 from __future__ import annotations
@@ -70,6 +70,12 @@ def review_notice(shown: ShownOutput, at_ms: int, *, waiting: bool) -> Json:
         status = {"state": WORKING, "timestamp": moment.replace("+00:00", "Z")}
         notice = {"taskId": shown.task_id, "contextId": shown.context_id, "status": status, **notice}
     return {"notice": notice} if shown.begun else {}
+
+
+def review_message(shown: ShownOutput, number: int) -> Json:
+    """Returns the status message for a task's review with this number."""
+    ids = {"messageId": f"{shown.task_id}-review-{number}", "taskId": shown.task_id, "contextId": shown.context_id}
+    return ids | {"role": "ROLE_AGENT", "parts": [{"text": WAITS_TEXT}], "metadata": {REVIEW: {"waiting": True}}}
 
 
 class Notices:

@@ -194,7 +194,7 @@ class TaskFold:
 
     def _retire_status_message(self) -> None:
         message = self._status.get("message")
-        if message is not None:
+        if message is not None and REVIEW not in (message.get("metadata") or ()):
             self._history.append(message)
 
     def _apply_artifact(self, chunk: Json, append: bool) -> None:

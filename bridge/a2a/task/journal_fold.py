@@ -14,6 +14,7 @@ from bridge.a2a.protocol.extension import BOUND_NOTICES
 from bridge.a2a.task.fold import TaskFold
 from bridge.entries import parse_entry
 from bridge.journal import REVIEWS, Draft, Entry, Kind
+from bridge.jsontext import Json
 from bridge.lifecycle import answered
 from bridge.lifecycle.chosen_ids import public_id
 
@@ -59,12 +60,20 @@ def advance(fold: TaskFold, kind: Kind, body: dict[str, Any]) -> TaskFold:
         fold.patch({"metadata": notices})
     elif kind in REVIEWS:
         if fold.state not in TERMINAL_STATES:
-            fold.apply_review_notice(body.get("notice"))
+            fold.apply_review_notice(notice_of(body))
     elif kind in FOLDED and "event" in body:
         fold.apply(body["event"])
         if "stored" in body:
             fold.patch(body["stored"])
     return fold
+
+
+def notice_of(body: Json) -> Json | None:
+    """Returns the notice in a ``review`` or ``resolved`` entry, with its status message."""
+    notice: Json | None = body.get("notice")
+    if notice is None or not ("status" in notice and "message" in body):
+        return notice
+    return notice | {"status": notice["status"] | {"message": body["message"]}}
 
 
 def refold(entries: Iterable[Entry | Draft], fold: TaskFold | None = None) -> TaskFold:

@@ -17,7 +17,7 @@ from bridge.a2a.task.journal_fold import message_of
 from bridge.admission import REPLAYED_AGENT, Exempt, Verb, as_journalled, is_declared
 from bridge.advice import repeatable_option
 from bridge.calls.services.coding_agents import is_coding_agent
-from bridge.calls.stored.ledger import OPEN_QUESTION, STORED_SESSION, CallLedger, CallPhase
+from bridge.calls.stored.ledger import OPEN_QUESTION, CallLedger, CallPhase
 from bridge.calls.stored.passages import is_passage
 from bridge.errors import FormatNewer
 from bridge.journal import TERMINAL, Entry, Kind
@@ -95,7 +95,6 @@ class TaskRecord:
         decision: an operator's word on ``OPEN_QUESTION`` for the run that is about to begin, or "".
         left: its ``values`` entries that have the draws of the task before it.
         has_secrets: it has drawn a secret that a replay gives again.
-        doubts_history: it has asked for a review of a lost conversation or shared history.
         may_forget: an operator has let it run without those.
         has_late_use: its agent has had an effect for it after it ended. No journal has that.
         updated: the tables in which it has changed rows, and made none.
@@ -121,7 +120,6 @@ class TaskRecord:
     answered: CallLedger | None = None
     decision: str = ""
     left: list[Json] = field(default_factory=list)
-    doubts_history: bool = False
     may_forget: bool = False
     has_late_use: bool = False
     has_secrets: bool = False
@@ -175,7 +173,6 @@ class TaskRecord:
         self._inserted.update(body.get("inserts", ()))
         counted = (counter.rpartition(".")[0] for counter in body.get("counters", ()))
         self.updated = self.updated.union(body.get("places", ()), counted) - self._inserted
-        self.doubts_history |= body.get("of") == "history"
         self.has_secrets |= body.get("phase") == CallPhase.VALUES and "secret" in body
         if body.get("phase") == CallPhase.FAILED:
             (self.unseen.add if body.get("reason") == NOT_SEEN else self.unseen.discard)(body["call"])
@@ -211,7 +208,9 @@ class TaskRecord:
         elif kind is Kind.RESOLVED:
             phases = {each["step"]: each["phase"] for each in body.get("effects") or ()}
             self.decision = phases.get(OPEN_QUESTION, self.decision)
-            self.may_forget |= self.doubts_history and phases.get(STORED_SESSION) == DONE
+            self.may_forget |= any(
+                "shared" in mark and mark["phase"] == DONE for mark in body.get("effects") or ()
+            )
             self.may_forget |= OPEN_QUESTION in phases  # that review names the loss too
         else:
             self.was_stopped |= "reason" in body and not self.is_asking

@@ -51,7 +51,7 @@ may hold a secret are encrypted together in ``sealed``. ``bodies`` has the membe
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final
@@ -61,6 +61,7 @@ from bridge.calls.services.children import Progress
 from bridge.calls.stored.bodies import Intent, Result
 from bridge.errors import FormatNewer
 from bridge.jsontext import Json
+from bridge.review import together
 from bridge.step_kinds import OVER_HTTP, StepKind, database_of, kind_of_entry
 
 UNKNOWN_EFFECT: Final = "unknown_effect"
@@ -235,7 +236,7 @@ class CallLedger:
     used_in_round: set[str] = field(default_factory=set, kw_only=True)
     before_loop: set[tuple[str, str]] = field(default_factory=set, kw_only=True)
     stores: set[str] = field(default_factory=set, kw_only=True)
-    _asked: Json | None = None  # the review that a plan has asked for
+    _asked: list[Json] = field(default_factory=list)  # the reviews that ``resume`` and ``doubt`` entries hold
     _is_planned: bool = False  # a plan has found that no resume skips ``unattributed``
     _is_fork: bool = False
     _has_command: bool = False
@@ -313,7 +314,7 @@ class CallLedger:
                 {"unchecked": True} if "unchecked" in body else {}
             )
         elif phase == CallPhase.DOUBT and "review" in body:
-            self._asked = body["review"]
+            self._asked.append(body["review"])
         elif phase == CallPhase.DOUBT:
             reason = STORED_SESSION if "of" in body else WORKSPACE
             self.unsettled[reason] = {"step": reason, "call": body["reason"], "key": "", "reason": reason} | (
@@ -332,7 +333,8 @@ class CallLedger:
         self.own_writes.update(tables := body.get("own_writes", ()))
         self.stores.update(body.get("stores", ()), (table.rpartition("#")[0] for table in tables))
         if "review" in body:
-            self._asked, self._is_planned = body["review"] or None, not body["review"]
+            self._asked += filter(None, [body["review"]])
+            self._is_planned = not body["review"]
         elif body["phase"] == CallPhase.RESUME and not body.keys() & {"blamed", "turned_away"}:
             self.resumed = dict(body)
             for step in map(step_of, body.get("dropped", ())):
@@ -437,14 +439,14 @@ class CallLedger:
         """Notes a checkpoint. A re-run resumes there, and does not make the calls before it."""
         self.unattributed.clear()
 
-    def settle(self, effects: Iterable[Mapping[str, Any]], reason: str = "") -> None:
-        """Applies the effects of a ``resolved`` entry, which ends a review that had this reason."""
+    def settle(self, effects: Iterable[Mapping[str, Any]], reasons: Collection[str] = ()) -> None:
+        """Applies the effects of a ``resolved`` entry, which ends a review whose questions had these reasons."""
         for each in effects:
             self.unsettled.pop(each["step"], None)
             self.unattributed.pop(each["step"], None)
-        if reason == NOT_RECORDED_HERE:
+        if NOT_RECORDED_HERE in reasons:
             self.affected.clear()
-        self._asked, self._is_planned = None, False
+        self._asked, self._is_planned = [], False
 
     @property
     def awaits_plan(self) -> bool:
@@ -458,17 +460,18 @@ class CallLedger:
             rerun: a new run is due. Otherwise the same run goes on, and repeats only calls that were cut off.
             records: returns whether this sidecar records the calls to a target.
         """
+        reviews: list[Json] = []
         unsettled = [each for step, each in self.unsettled.items() if rerun or step not in self._failed]
         if effects := [*unsettled, *(self.unattributed.values() if rerun and not self.awaits_plan else ())]:
             reasons = {each["reason"] for each in effects}
             reason = reasons.pop() if len(reasons) == 1 else UNKNOWN_EFFECT
-            return described({"reason": reason, "effects": effects} | ({"fork": True} if self._is_fork else {}))
-        if self._asked is not None:
-            return self._asked
+            fork = {"fork": True} if self._is_fork else {}
+            reviews.append(described({"reason": reason, "effects": effects, **fork}))
+        reviews += self._asked
         if rerun and (targets := sorted(each for each in self.affected if not records(each))):
             review = described({"reason": NOT_RECORDED_HERE})
-            return review | {"detail": f"{review['detail']} ({', '.join(targets)})"}
-        return None
+            reviews.append(review | {"detail": f"{review['detail']} ({', '.join(targets)})"})
+        return together(reviews)
 
     def secret_review(self) -> Json | None:
         """Returns the ``review`` body for a replayed secret, or None. The agent's output waits for that review."""

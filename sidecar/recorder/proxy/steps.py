@@ -22,6 +22,7 @@ from bridge.calls.stored.ledger import DIVERGED, step_of
 from bridge.calls.stored.requests import StoredRequest
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
+from bridge.steps.history import generated_key
 from bridge.steps.kinds.catalog import KINDS, rules_of
 from bridge.steps.machine import explained
 from bridge.steps.model import Outcome
@@ -251,7 +252,7 @@ class OpenStep:
                 case do.Record(_, entry):
                     return await self.journal.committed(self.journal.append(entry | {"use": self.use}))
                 case do.Hold(_, [intent]):
-                    raise await self._held(intent)
+                    raise await self._held(pending, intent)
                 case do.Refuse() as refusal:
                     raise await self._refused(refusal)
                 case _:
@@ -280,15 +281,18 @@ class OpenStep:
             pending.tell(on.Escalating(pending.request, self.recording))
             await self.follow(pending)
 
-    async def _held(self, intent: Json) -> CallRefused:
+    async def _held(self, pending: PendingStep, intent: Json) -> CallRefused:
         self.is_held, position = True, self.journal.next_position
         if intent["reason"] == DIVERGED and self.is_own and await self.driver.start_over(may_skip=not self.use):
             return fenced()
         if intent["call"] == position:  # it is named by its entry, and others may have been appended meanwhile
             intent["call"] = self.journal.next_position
+            if intent.get("idempotency_key") == generated_key(f"{self.run.task}/{position}"):
+                intent["idempotency_key"] = generated_key(f"{self.run.task}/{intent['call']}")
         intent.pop("parent", None)
         intent |= ({"use": self.use} if self.use else {}) | self.held_members
         self.journal.append_intent(self.performer.annotate(self, intent))
+        await self.driver.await_other_holds(pending)
         await self.run.stop()
         return in_review()
 

@@ -32,6 +32,7 @@ from sidecar.runtime.agent_state.runs import Run
 from sidecar.runtime.environment import Environment
 
 RELOAD_S = 0.5
+HOLDS_POLL_S = 0.02
 RUNS_KEPT, ANSWERS_KEPT = 10_000, 4
 HANG_UP_TURNS = 8
 """More turns of the event loop than lie between a closed connection and its reader noting it."""
@@ -100,6 +101,15 @@ class StepDriver:
         unused = [effect.call for effect in self.history.unused_effects(from_turn=self.facts.from_turn)]
         return await self.resume.start_over(unused, may_skip=may_skip)
 
+    async def await_other_holds(self, journalled: PendingStep) -> None:
+        """Waits until each step that is being held has its entry, so that one review asks about all."""
+        journalled.is_journalled = True
+        while not self._run.halting and any(  # noqa: ASYNC110 - it has no event
+            request.hold and request.phase is not on.Phase.WAITING and not pending.is_journalled
+            for request, pending in self._pending.items()
+        ):
+            await asyncio.sleep(HOLDS_POLL_S)
+
     async def notice_hang_ups(self) -> None:
         """An agent closes a try before it goes on, but both may reach this process in one turn of its loop."""
         for _ in range(HANG_UP_TURNS if self._pending else 0):
@@ -143,7 +153,7 @@ class PendingStep:
     def __init__(self, driver: StepDriver, request: on.Request, registry: dict[on.Request, PendingStep]) -> None:
         self.request, self._driver, self._registry = request, driver, registry
         self._verdicts: deque[do.Verdict] = deque()
-        self._has_verdict = asyncio.Event()
+        self._has_verdict, self.is_journalled = asyncio.Event(), False
 
     def __enter__(self) -> Self:
         self._registry[self.request] = self

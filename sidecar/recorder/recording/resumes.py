@@ -18,7 +18,7 @@ from bridge.jsontext import write
 from bridge.protection import review_of_repeats
 from bridge.resume import bookkeeping
 from bridge.resume.loops import CheckpointWriter, ModelCall, TaskLoops
-from bridge.resume.plan import RESTARTS_MAX, TURNED_AWAY_MAX, TaskWork, resume_entry, review_of
+from bridge.resume.plan import RESTARTS_MAX, TURNED_AWAY_MAX, Plan, TaskWork, resume_entry, review_of
 from bridge.resume.requests import Lost, RunRequests
 from bridge.resume.splices import Splice
 from bridge.resume.transcript import Reply, Transcript
@@ -130,48 +130,64 @@ class Resumes:
         handoff = journal.handoff
         if handoff.calls is None or not handoff.calls.has_calls:
             return True
-        entries: list[Json] = []
-        if not (self._env.compares_prompts(handoff) or handoff.cut):
-            await journal.written()
-            entries = await self._plan(journal, from_answer=from_answer)
-        for body in entries:
-            journal.write_calls(write(body))
+        if (plan := await self._plan(journal, from_answer=from_answer)) is not None:
+            journal.write_calls(write(plan.entry(handoff.attempts)))
+            if plan.review is None:
+                text = "task %s: it resumes from the model's transcript, and skips %d finished rounds"
+                log.info(text, journal.task_id, len(plan.skipped), extra=journal.log_extra())
         if handoff.calls.unattributed and handoff.calls.review() is None:
             journal.write_calls(write(resume_entry(handoff.attempts, review={})))
         return handoff.calls.review() is None
 
-    async def _plan(self, journal: OwnedJournal, *, from_answer: bool) -> list[Json]:
-        handoff, (loops, work) = journal.handoff, await self.read(journal.task_id)
+    async def _plan(self, journal: OwnedJournal, *, from_answer: bool) -> Plan | None:
+        handoff = journal.handoff
+        if (
+            handoff.calls is None
+            or not handoff.calls.has_calls
+            or self._env.compares_prompts(handoff)
+            or handoff.cut
+        ):
+            return None
+        await journal.written()
+        loops, work = await self.read(journal.task_id)
         places = await self.places(loops, work)
         work.from_answer |= from_answer
         plan = work.plan(loops, places, self.own_writes, is_checked=handoff.coverage.is_checked)
         if plan is None:
-            return []
+            return None
         if self._env.config.has_kills:
             plan = KilledJournal([entry async for entry in self._entries(journal.task_id)]).extended(plan)
         if plan.files and (missing := await self._env.agent_side.ask_or([], absent, plan.files)):
-            plan = plan._replace(review=review_of((("wrote", path) for path in missing), "missing"))
-        if plan.review is None:
-            text = "task %s: it resumes from the model's transcript, and skips %d finished rounds"
-            log.info(text, journal.task_id, len(plan.skipped), extra=journal.log_extra())
-        return [plan.entry(handoff.attempts)]
+            review = review_of((("wrote", path) for path in missing), "missing")
+            return plan._replace(reviews=[*plan.reviews, review])
+        return plan
 
     async def may_begin(self, journal: OwnedJournal, *, from_turn: bool) -> bool:
         """See ``ResumePlanner.may_begin``."""
+        attempts = journal.handoff.attempts
+        review = await self._review_of_repeats(journal, from_turn=from_turn) if attempts > 1 else None
+        if review is not None:
+            journal.write_calls(write(resume_entry(attempts, review=review)))
+        return review is None
+
+    async def _review_of_repeats(self, journal: OwnedJournal, *, from_turn: bool) -> Json | None:
         handoff, calls = journal.handoff, journal.handoff.calls
         has_uses = handoff.coverage.further or (calls is not None and (calls.unrecorded or calls.outside))
-        is_decided = handoff.coverage.asks_review or handoff.cut
-        if handoff.attempts < 2 or is_decided or not (has_uses and self._env.config.guards_repeats):
-            return True
+        if handoff.coverage.asks_review or handoff.cut or not (has_uses and self._env.config.guards_repeats):
+            return None
         await journal.written()
         loops, work = await self.read(journal.task_id)
         places = await self.places(loops, work)
         if self._env.compares_prompts(handoff):  # it has no plan, and so skips no round
             loops = TaskLoops(decompress)
-        review = review_of_repeats(handoff, work, loops, places, from_turn=from_turn)
-        if review is not None:
-            journal.write_calls(write(resume_entry(handoff.attempts, review=review)))
-        return review is None
+        return review_of_repeats(handoff, work, loops, places, from_turn=from_turn)
+
+    async def conditions(self, journal: OwnedJournal, *, from_answer: bool, from_turn: bool) -> list[Json]:
+        """See ``ResumePlanner.conditions``."""
+        until = journal.handoff.tip.seq
+        plan = await self._plan(journal, from_answer=from_answer)
+        repeats = await self._review_of_repeats(journal, from_turn=from_turn)
+        return [review | {"until": until} for review in (*(plan.reviews if plan else ()), repeats) if review]
 
     async def effects(self, task: str) -> dict[str, int]:
         """Returns by key the position of the answer of each of a task's effects."""
@@ -222,6 +238,7 @@ class RunResume:
         self._run, self._loading = journal.run, asyncio.Lock()
         self.checkpoints, self.marks = CheckpointWriter(), RunMarks(journal.run)
         self._requests: RunRequests | None = None
+        self._starts_over = False
         self._awaited: tuple[Splice, Callable[[], Reply | None]] | None = None
 
     async def requests(self) -> RunRequests | None:
@@ -296,7 +313,7 @@ class RunResume:
             may_skip: the cause may lie in a round. Otherwise only live bookkeeping can help.
         """
         if not self._may_start_over() or (requests := await self.requests()) is None:
-            return False
+            return self._starts_over
         await self._journal.committed()
         loops, work = await self._resumes.read(self._run.task)
         if work.restarts >= RESTARTS_MAX or not any(loop.uses_tools for loop in loops.loops):
@@ -311,7 +328,8 @@ class RunResume:
             blamed = blamed or [call for call in books if self._history.unused_by_others(call)]  # closing writes
             if not blamed:
                 return False
-        await self._stop(blamed=blamed)
+        if not self._starts_over:  # a parallel step may have been quicker
+            await self._stop(blamed=blamed)
         return True
 
     async def retries_message(self) -> bool:
@@ -363,6 +381,6 @@ class RunResume:
                 extra={"task": run.task, "fence": 0},
             )
             run.processes.restart_agent()
-            run.halting = True
+            run.halting = self._starts_over = True
             run.owner.lose(DIVERGED_RUN)
         await run.stop()

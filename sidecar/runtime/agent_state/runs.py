@@ -163,6 +163,13 @@ class ResumePlanner(Protocol):
         """
         ...
 
+    async def conditions(self, journal: OwnedJournal, *, from_answer: bool, from_turn: bool) -> list[Json]:
+        """Returns the reviews that ``plan`` and ``may_begin`` would ask for now, and journals nothing.
+
+        Each has ``until``, the position of the last entry that it covers.
+        """
+        ...
+
     async def has_loops(self, task: str) -> bool:
         """Returns whether a later request can be searched for a task's answer."""
         ...

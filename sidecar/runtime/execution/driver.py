@@ -19,7 +19,7 @@ from bridge.run import actions as do
 from bridge.run import inputs as on
 from bridge.run import machine, rules
 from bridge.run.slot import KeptFor, TaskSlot
-from bridge.run.state import AT_REST, Facts, Run, RunPhase
+from bridge.run.state import AT_REST, Facts, Run, RunPhase, ToOrphan, ToReview
 from sidecar.base.errors import FilesInDoubt, StoreError
 from sidecar.base.ports import TaskCatalog
 from sidecar.base.resources import memory
@@ -129,6 +129,16 @@ class RunDriver:
         while not (self._slots.may_send(task) or is_stopped()):
             self._slot.request()
             await self._slots.granted(task, seconds)
+
+    async def foresee_reviews(self) -> None:
+        """If a review is due, finds the further questions that the run after it would raise."""
+        self._endings.foreseen = []
+        if isinstance(self._run.exit, ToReview) or self._facts.has_unsettled_calls(rerun=True):
+            try:
+                self._endings.foreseen = await self.agent.foreseen_reviews()
+            except Exception:  # that run checks everything again
+                template = "task %s: its review may lack some questions"
+                log.exception(template, self._journal.task_id, extra=self._journal.log_extra())
 
     async def close(self) -> None:
         """Stops all work without writing to the journal."""
@@ -269,6 +279,8 @@ class RunDriver:
 
     async def _hold_calls(self) -> None:
         await self.agent.client.hold_calls()
+        if not isinstance(self._run.exit, ToOrphan):
+            await self.foresee_reviews()
         del self._waits[on.CallsHeld]
         self.feed(on.CallsHeld())
 

@@ -19,11 +19,14 @@ from bridge.jsontext import write
 from bridge.lifecycle import answered
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import queue_entries
+from bridge.lifecycle.sender import doubt_entry
 from bridge.lifecycle.states import State
+from bridge.review import together
 from bridge.run import actions as do
 from bridge.run import inputs as on
 from bridge.run.rules import successor_reattached
 from bridge.run.state import Request
+from bridge.run.transitions import doubts_only_output
 from sidecar.base.errors import StoreError
 from sidecar.base.ports import EntryReader
 from sidecar.base.records import Caller, Json
@@ -61,19 +64,26 @@ _WARNINGS = {
 }
 
 
+def _with_public_ids(question: Json) -> Json:
+    return question | {"detail": shown_text(question["detail"])} if "detail" in question else question
+
+
 class RunFinisher:
     """Ends, suspends and gives up the runs of one handoff.
 
     Args:
         viewer: builds the task's view row.
         redirect: moves a handoff's first message to another task.
+
+    Attributes:
+        foreseen: the further reviews whose questions the next ``review`` entry asks.
     """
 
     def __init__(  # noqa: PLR0913
         self, env: Environment, lease: OwnLease, agent: LocalAgent, store: EntryReader, *, journal: OwnedJournal,
         viewer: ViewBuilder, redirect: Callable[[Handoff, Caller, str], Awaitable[Json]], backlog: Backlog,
     ) -> None:  # fmt: skip
-        self._backlog = backlog
+        self._backlog, self.foreseen = backlog, list[Json]()
         self._env, self._lease, self._agent, self._store = env, lease, agent, store
         self._journal, self._viewer, self._redirect = journal, viewer, redirect
 
@@ -101,10 +111,8 @@ class RunFinisher:
                 self._orphan(reason, fields)
             case do.Review(body):
                 self._review(relay, body)
-            case do.ReviewCalls(rerun):
-                handoff = self._journal.handoff
-                of_calls = handoff.calls and handoff.calls.review(rerun=rerun, records=self._env.config.records)
-                self._review(relay, of_calls or self._env.review_of_unrecorded(handoff) or {})
+            case do.ReviewCalls():
+                self._review(relay, None)
             case do.Warn(code, detail):
                 if code == "results_unread":
                     self._env.observer.count("results_unread")
@@ -176,10 +184,20 @@ class RunFinisher:
         level = logging.INFO if self._env.is_supervised and reason == "agent_gone" else logging.WARNING
         self._log(level, "task %s: %s", notices.orphaned_message(reason))
 
-    def _review(self, relay: Relay, body: Json) -> None:
-        if "detail" in body:  # it may name another task
-            body = body | {"detail": shown_text(body["detail"])}
-        relay.write_review(Kind.REVIEW, {"attempt": self._journal.handoff.attempts, **body})
+    def _review(self, relay: Relay, first: Json | None) -> None:
+        """Asks all that stands in the way of a new run. An operator who may accept the output needs none."""
+        env, handoff, reviews = self._env, self._journal.handoff, [first]
+        if not doubts_only_output(first):
+            of_calls = handoff.calls.review(records=env.config.records) if handoff.calls else None
+            reviews += [of_calls, *self.foreseen, env.review_of_unrecorded(handoff)]
+            if doubt := env.doubt_of(handoff):
+                reviews.append(doubt_entry(doubt)["review"])
+        earlier, self.foreseen = handoff.last_review or {}, []
+        was_lost = handoff.state is not State.RUNNING or handoff.attempts != earlier.get("attempt", 0) + 1
+        body = together(reviews, None if was_lost else earlier)
+        assert body is not None
+        body = {**body, "effects": [*map(_with_public_ids, body["effects"])]} if "effects" in body else body
+        relay.write_review(Kind.REVIEW, {"attempt": handoff.attempts, **_with_public_ids(body)})
         self._env.observer.count("reviews", reason=body["reason"])
         template = "task %s: needs review: %s; see dhp-sidecar review show %s"
         self._log(logging.ERROR, template, body["reason"], self._journal.task_id[:8])

@@ -244,6 +244,11 @@ class AgentOperations:
         self._note_progress()
         return on.Restored()
 
+    async def foreseen_reviews(self) -> list[Json]:
+        """Returns the reviews that ``restore`` or the run after it would ask for. Raises the store's errors."""
+        of_files = None if self._workspace is None else await self._workspace.foreseen_doubt()
+        return await self.restorer.foreseen_reviews(self.relay, of_files)
+
     def _note_restored_turn(self) -> None:
         """The hook has now seen a message. Without that in the journal, the run would count as not observed."""
         self._note_progress()

@@ -34,6 +34,7 @@ from bridge.a2a.reconciliation.notices import (
     UNRECORDED_TEXT,
     Notices,
     describe_restored,
+    review_message,
     review_notice,
 )
 from bridge.a2a.reconciliation.outcomes import drafts
@@ -432,6 +433,10 @@ class Relay:
             viewer.fold.apply(outcome.event)
             viewer.context_id = self.ids.public_context = self.run.shown.context_id
         body = body | review_notice(self.run.shown, self._clock.wall_ms(), waiting=waiting)
+        handoff = self.journal.handoff
+        if waiting and not handoff.dispatched.get("parent"):  # a parent agent would put it into its prompt
+            body["message"] = review_message(self.run.shown, handoff.reviews + 1)
+            body |= {"told": True} if handoff.last_review else {}
         advance(viewer.fold, kind, body)
         self.journal.write([*drafts(first), Draft(kind, write(body))], viewer.row, (), inbox)
 

@@ -31,6 +31,7 @@ from bridge.lifecycle.states import State
 from bridge.protection import LATE_TASK_KEY
 from bridge.resume import losses
 from bridge.resume.bookkeeping import covers_file
+from bridge.resume.plan import REPEATED
 from bridge.review import DONE
 from bridge.step_kinds import database_of
 from sidecar.base.errors import AgentUnavailable, StoreError, WorkspaceError
@@ -114,6 +115,22 @@ class _Replayed(NamedTuple):
     turns: int = 0
     obstacle: str = ""
     failed: bool = False
+
+
+class _Opening(NamedTuple):
+    """The message with which a re-run begins.
+
+    Attributes:
+        at_answer: it is the client's last answer. With ``needs_plan``, no plan says so yet.
+        decision: an operator's answer about the agent's open question.
+        doubt: the entry that asks for such an answer.
+    """
+
+    at_answer: bool = False
+    needs_plan: bool = False
+    decision: str = ""
+    doubt: Json | None = None
+    watched_files: Sequence[str] = ()
 
 
 class RestoreStore(TaskCatalog, KeyValue, Protocol):
@@ -215,34 +232,70 @@ class ConversationRestorer:
         Raises:
             StoreError: the journals cannot be read.
         """
+        opening = await self._opening(relay, may_keep_process=True)
+        self._begins_at_answer, self._decision = opening.at_answer, opening.decision
+        self.watched_files = opening.watched_files
+        if opening.doubt:
+            self._journal.write_calls(write(opening.doubt))
+        return bool(opening.doubt) or (opening.needs_plan and not await self.splices.plan_from_answer())
+
+    async def _opening(self, relay: Relay, *, may_keep_process: bool) -> _Opening:
         handoff, calls, process = self._journal.handoff, self._journal.handoff.calls, self._agent.process
-        self.watched_files, self._decision = (), ""
-        self._begins_at_answer = calls is not None and "from_answer" in (calls.resumed or ())
+        at_answer = calls is not None and "from_answer" in (calls.resumed or ())
         has_uses = calls is not None and bool(calls.unrecorded or calls.outside or calls.has_written)
-        if self._agent.link.durable or self._begins_at_answer or not (has_uses or relay.run.shown.questions):
-            return False
+        if self._agent.link.durable or at_answer or not (has_uses or relay.run.shown.questions):
+            return _Opening(at_answer)
         await self._journal.written()
         own = await self._record(handoff.task_id, relay.ids.public_context)
         if own.decision:
-            self._decision = own.decision
-            return False
+            return _Opening(decision=own.decision)
         asker = await self._asker(own) if has_uses else None
         if asker is not None and (await self.splices.asks_by_answering(asker.task_id, is_waiting=True))[0]:
             asker = None
         uses = repeats.question_uses(own, asker, self._repeatable)
-        holds = process.id in own.processes or handoff.task_id in process.rehearsed
+        holds = may_keep_process and (process.id in own.processes or handoff.task_id in process.rehearsed)
         doubt = repeats.question_doubt(own, uses, is_same_process=holds and not handoff.has_own_context)
         if asker is None and relay.run.shown.last_answer is not None and (uses or own.calls.resumed):
             is_plain, stores_all = await self.splices.asks_by_answering(own.task_id, is_waiting=False)
             if is_plain:  # the agent holds no question, so the answer is just its next message
-                self._begins_at_answer = not handoff.fork and (  # a test's journal has the later answers too
+                at_answer = not handoff.fork and (  # a test's journal has the later answers too
                     stores_all or doubt is not None or bool(own.calls.books and own.calls.resumed)
                 )
-                return self._begins_at_answer and not await self.splices.plan_from_answer()
-        if doubt:
-            self._journal.write_calls(write(doubt))
-        self.watched_files = [name for verb, name in uses if verb == repeats.APPENDED]
-        return doubt is not None
+                return _Opening(at_answer, needs_plan=at_answer)
+        return _Opening(doubt=doubt, watched_files=[name for verb, name in uses if verb == repeats.APPENDED])
+
+    async def foreseen_reviews(self, relay: Relay, of_files: Json | None) -> list[Json]:
+        """Returns the reviews for which the task's next run would be stopped, as far as the journals show.
+
+        Args:
+            relay: that of the stopped run.
+            of_files: see ``TaskWorkspace.foreseen_doubt``.
+
+        Raises:
+            StoreError: the journals cannot be read.
+        """
+        opening, doubts = await self._opening(relay, may_keep_process=False), CallLedger()
+        from_turn = relay.run.shown.last_answer is not None and (opening.at_answer or opening.decision == DONE)
+        reviews = await self.splices.conditions(from_answer=opening.at_answer, from_turn=from_turn)
+        if opening.doubt:  # its answer also covers the work outside the rounds, and a loss of earlier tasks
+            doubts.apply(opening.doubt)
+            reviews = [review for review in reviews if review["cause"] != REPEATED]
+        elif obstacle := await self._foreseen_loss():
+            doubts.apply(shared_history.doubt_entry(obstacle, is_shared=False))
+        doubts.apply(of_files or {})
+        return [*reviews, *filter(None, [doubts.review()])]
+
+    async def _foreseen_loss(self) -> str:
+        """Returns why a new run will lack its conversation, and so need a review in ``may_act``; or ""."""
+        handoff, context = self._journal.handoff, self._journal.handoff.dispatched.get("context")
+        if handoff.fork or not (context and self._env.config.restores and self._agent.process.id):
+            return ""
+        own = await self._record(handoff.task_id, context)
+        tasks = (await self._conversation(context, own.began_ms + 1)).tasks
+        if own.may_forget or losses.is_settled([*tasks, own], self._holds):
+            return ""
+        obstacle = repeats.replay_obstacle(self._lacking(tasks), self._repeatable, 0, needs_hook=self._needs_hook)
+        return "" if not obstacle or await self.splices.may_mend([task.task_id for task in tasks]) else obstacle
 
     def must_ask_again(self) -> bool:
         """Returns whether a task runs again before it gets an answer, although the agent may have stored the task.

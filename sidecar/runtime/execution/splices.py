@@ -62,6 +62,25 @@ class ConversationSplices:
         from_turn = relay.run.shown.from_turn
         return self._resumes is None or await self._resumes.may_begin(self._journal, from_turn=from_turn)
 
+    async def conditions(self, *, from_answer: bool, from_turn: bool) -> list[Json]:
+        """See ``ResumePlanner.conditions``."""
+        if self._resumes is None:
+            return []
+        return await self._resumes.conditions(self._journal, from_answer=from_answer, from_turn=from_turn)
+
+    async def may_mend(self, tasks: Sequence[str]) -> bool:
+        """Returns whether a splice may make up for the loss of some earlier tasks, given oldest first."""
+        if self._resumes is None or self._is_compared or not self._config.stores_requests:
+            return False
+        return await self._resumes.has_loops(tasks[-1]) and not await self._kept_memory(self._resumes, tasks)
+
+    async def _kept_memory(self, resumes: ResumePlanner, tasks: Sequence[str]) -> bool:
+        """Returns whether a tool of some tasks has kept something only in the agent's memory."""
+        for task in tasks:
+            if changes_memory(await resumes.untraced_tools(task, is_open=task == self._journal.task_id)):
+                return True
+        return False
+
     async def plan_from_answer(self) -> bool:
         """Like ``plan``, once it is known that the run is sent only the client's last answer."""
         return self._resumes is None or await self._resumes.plan(self._journal, from_answer=True)
@@ -159,10 +178,8 @@ class ConversationSplices:
         own, shown = self._journal.task_id, relay.run.shown
         views = await self._lookup.all_in(self._journal.handoff.dispatched.get("context") or "", self._caller)
         others = [view.task_id for view in views if view.task_id != own]
-        for task in [*others, own] if shown.from_turn else others:
-            if changes_memory(await resumes.untraced_tools(task, is_open=task == own)):
-                return
-        relay.doubt_loss(len(others) + sum(bool(question.answer) for question in shown.questions))
+        if not await self._kept_memory(resumes, [*others, own] if shown.from_turn else others):
+            relay.doubt_loss(len(others) + sum(bool(question.answer) for question in shown.questions))
 
     def _loss(self, relay: Relay, earlier: Sequence[TaskView]) -> Json | None:
         task, shown = self._journal.task_id, relay.run.shown

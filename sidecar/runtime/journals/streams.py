@@ -16,6 +16,7 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED
+from bridge.a2a.task.journal_fold import notice_of
 from bridge.journal import REVIEWS, Entry, Kind
 from bridge.jsontext import parse, parse_stored, write
 from bridge.lifecycle import answered
@@ -105,7 +106,8 @@ def stream_items(entries: Iterable[Entry]) -> list[StreamItem]:
             notes.append(
                 StreamItem(entry.seq, None, input=input_label(fields.get("id", ""), fields.get("digest", "")))
             )
-        elif kind in REVIEWS and "status" in (notice := parse_stored(body).get("notice", ())):
+        elif kind in REVIEWS and "status" in (review := parse_stored(body)).get("notice", ()):
+            notice = review["notice"] if "told" in review else notice_of(review)
             notes.append(
                 StreamItem(entry.seq, write({"statusUpdate": notice}), fence=entry.fence.n, is_notice=True)
             )

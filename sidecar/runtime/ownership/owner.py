@@ -199,6 +199,10 @@ class Owner:
         """Starts the first request for a new task."""
         self._driver.feed(on.Start(request))
 
+    async def foresee_reviews(self) -> None:
+        """Prepares for ``recover``, so that a review asks all questions at once."""
+        await self._driver.foresee_reviews()
+
     def recover(self, decision: Decision, since: float) -> None:
         """Starts to carry out the sweep's decision about a task that it saw without an owner at ``since``."""
         self._driver.feed(on.Recover(decision, since))

@@ -197,6 +197,7 @@ class KeyedJobRunner:
 # The facts beyond the journal that ``bridge.lifecycle.recovery`` needs to decide about a handoff.
 
 
+START_AWAITED_S = 30
 PRIORITY_LEASES = 2
 """How long a returned owner goes first. Restarted voters refuse all claims for one lease, its own too."""
 
@@ -249,6 +250,10 @@ class SituationBuilder:
             waited_ms = max(0, orphaned_ms - int(self._env.config.dead_after_s * 1000))
         elif chosen == self._lease.name:
             order = [chosen]
+        absent_s = 0.0 if self._absent_since is None else self._env.clock.monotonic() - self._absent_since
+        # The agent's start-up code may raise a further question, which belongs in the same review.
+        is_starting = self._env.is_supervised and not self._agent.link.ready and absent_s < START_AWAITED_S
+        doubts = handoff.unsettled_calls or (UNRECORDED,) * bool(self._env.review_of_unrecorded(handoff))
         return Situation(
             claimable=True,
             mine=owned_here,
@@ -258,12 +263,9 @@ class SituationBuilder:
             rank=order.index(self._lease.name) if self._lease.name in order else len(order),
             orphaned_ms=waited_ms,
             unacknowledged_ms=self._unacknowledged_ms(handoff, entries, orphaned_ms),
-            absent_ms=0
-            if self._absent_since is None
-            else int((self._env.clock.monotonic() - self._absent_since) * 1000),
+            absent_ms=int(absent_s * 1000),
             repeatable=self._env.may_repeat(handoff),
-            unknown_effects=handoff.unsettled_calls
-            or (UNRECORDED,) * bool(self._env.review_of_unrecorded(handoff)),
+            unknown_effects=() if is_starting else doubts,
         )
 
     def _bound_run(self, handoff: Handoff, entries: Sequence[Entry]) -> BoundRun:
@@ -652,6 +654,7 @@ class RecoveryScanner:
         owner = await self._ownership.own(row.task, self._reason(row), known)
         if owner is None:
             return
+        await owner.foresee_reviews()
         as_decided = owner.journal.handoff is handoff and (owner.journal.bound_ahead or handoff.tip.seq == seq + 1)
         after = () if as_decided else await self._after(owner, seq)
         changed = any(entry.kind is not Kind.CLAIMED for entry in after)

@@ -14,6 +14,7 @@ from pathlib import Path
 from bridge.a2a.protocol.dialect import ENDS_STREAM, TERMINAL_STATES, state_of
 from bridge.a2a.task.journal_fold import message_of
 from bridge.admission import has_log_name
+from bridge.calls.stored.ledger import CallPhase
 from bridge.entries import parse_entry
 from bridge.lifecycle.states import State
 from bridge.review import DONE
@@ -123,6 +124,14 @@ class TaskWorkspace:
     def obstacle_to_rehearsal(self) -> str:
         """After ``prepare``: why the agent must not run earlier tasks and their tools again, or ""."""
         return "the workspace is not protected" if self._journal.history.unprotected else ""
+
+    async def foreseen_doubt(self) -> Json | None:
+        """Returns the ``doubt`` entry that the journal alone makes certain for the next run, or None."""
+        await self._owned.written()
+        history = await read_history(self._store, self._owned.task_id)
+        if history.decision or not history.unprotected:
+            return None
+        return {"phase": CallPhase.DOUBT, "reason": f"its files are not protected: {history.unprotected}"}
 
     def release(self) -> None:
         """Lets other tasks use the directory, because the run is no longer followed."""

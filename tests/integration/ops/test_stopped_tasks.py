@@ -99,7 +99,8 @@ async def test_clients_learn_that_a_task_waits_and_that_it_goes_on(stage, everyw
 
         for each in streams:
             await each.ended()
-            assert (notices(frame.event for frame in each.frames), each.said) == ([WAITS, GOES_ON, OVER], ["said"])
+            assert notices(frame.event for frame in each.frames) == [WAITS, GOES_ON, OVER]
+            assert each.said == [WAITS_TEXT, "said"]
         for each in old:
             assert notices(await each.ended()) == [WAITS, GOES_ON, OVER]
         for path in ("/new", "/old"):

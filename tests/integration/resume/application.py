@@ -16,6 +16,7 @@ import threading
 import time
 import uuid
 from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -176,6 +177,8 @@ def use(context, tool, what):  # noqa: C901
         sql("INSERT INTO orders VALUES (?, ?)", str(uuid.uuid4()), what)
     elif tool in ("pay", "stamp"):
         post(SETTINGS["shop"], {"what": what, "id": str(uuid.uuid4())} | {"pid": os.getpid() * (tool == "stamp")})
+    elif tool == "ship":
+        post(SETTINGS["shop"] + "/parcels", {"what": what, "worker": os.getpid()})
     elif tool == "settle":
         for order, item in sql("SELECT id, item FROM orders WHERE item != 'paid'"):
             post(SETTINGS["shop"], {"what": item, "order": order})
@@ -199,6 +202,13 @@ def use(context, tool, what):  # noqa: C901
     return f"{tool} {what}"
 
 
+def use_all(context, orders):
+    if "parallel" not in TRAITS:
+        return [use(context, *order) for order in orders]
+    with ThreadPoolExecutor(len(orders) + 1) as pool:
+        return [*pool.map(lambda order: use(context, *order), orders)]
+
+
 def ask(items, tools, system="You run a shop."):
     system += f" Your process is {os.getpid()}." * ("pid" in TRAITS)
     system += " The password = hunter2-Zq81x7-Kp0w." * ("secret" in TRAITS)
@@ -215,7 +225,8 @@ def loop(context, items, tools=TOOLS):
         save(context, answer, calls)
         if not calls:
             return text
-        results = WIRE().results([(call, use(context, call[1], call[2]["what"])) for call in calls])
+        uses = use_all(context, [(call[1], call[2]["what"]) for call in calls])
+        results = WIRE().results([*zip(calls, uses, strict=True)])
         items += results
         save(context, results)
 
@@ -264,8 +275,8 @@ def turn(context, message):  # noqa: C901
     if "late title" in TRAITS and IS_RESTARTED:  # the first process would have made it after the turn
         with suppress(OSError):
             ask([WIRE().user(text)], [], "Write a title.")
-    for order in text.partition("\nfirst ")[2].split():
-        use(context, *order.split(":"))
+    for orders in text.partition("\nfirst ")[2].split():
+        use_all(context, [order.split(":") for order in orders.split("&")])
     if "no model" in TRAITS:
         return "done"
     if "title" in TRAITS:

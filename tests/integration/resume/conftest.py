@@ -179,7 +179,14 @@ def is_flagged(task):
 
 @asynccontextmanager
 async def shop_on(stage, setenv):
-    async with RawAgent(lambda exchange: exchange.answer(b"{}")) as web:
+    async def answer(exchange):
+        """The first try of a payment that is named ``slow...`` is made, but never answered."""
+        what = json.loads(exchange.body)["what"]
+        if what.startswith("slow") and made.payments.count(what) == 1:
+            await asyncio.Event().wait()
+        await exchange.answer(b"{}")
+
+    async with RawAgent(answer) as web:
         with ExitStack() as stack:
             made = Shop(stage, web, stack, setenv)
             async with await asyncio.start_server(made.serve_mail, "127.0.0.1", 0) as server:

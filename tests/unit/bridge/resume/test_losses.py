@@ -18,7 +18,7 @@ def write(target="shop", **members):
 
 
 def resolved(step, phase):
-    return Kind.RESOLVED, {"effects": [{"step": step, "phase": phase}]}
+    return Kind.RESOLVED, {"effects": [{"step": step, "phase": phase, "shared": True}]}
 
 
 @pytest.mark.parametrize(

@@ -113,7 +113,7 @@ def test_a_sub_agents_finished_round_is_skipped_unless_a_parallel_tool_may_have_
 
     journal.loop(called(*tools), work={0: delegate})
     plan = journal.plan()
-    assert (bool(plan.review), plan.skipped) == (has_review, () if has_review else inner[:1])
+    assert (bool(plan.review), plan.skipped) == (has_review, inner[:1])
 
 
 def test_a_sub_agent_goes_with_its_skipped_round():
@@ -320,7 +320,7 @@ def test_a_round_without_a_tool_call_is_skipped_only_if_a_stop_sequence_may_have
     journal = Journal()
     calls = journal.loop(said("Pay five euros."), None, tools=(), work={0: journal.use}, **members)
     plan = journal.plan()
-    assert (plan.skipped, plan.review and plan.review["cause"]) == ((calls[:1], None) if members else ((), "cut"))
+    assert (plan.skipped, plan.review and plan.review["cause"]) == ((calls[:1], None) if members else ([], "cut"))
 
 
 @pytest.mark.parametrize(

@@ -288,7 +288,7 @@ TRANSCRIPTS = {
         {"unsettled": True},
         (ends(Close.BROKEN), "probing", do.Probe()),
         (on.Probed(restarted=True), "holding", *HOLD),
-        (on.CallsHeld(), "review", do.ReviewCalls(True), DETACH),
+        (on.CallsHeld(), "review", do.ReviewCalls(), DETACH),
     ],
     "the agent's error answers the first message": [
         *SENT,
@@ -309,13 +309,13 @@ TRANSCRIPTS = {
     ],
     "no re-run repeats an unsettled call": [
         {"unsettled": True},
-        (on.Start(RESUME), "review", do.ReviewCalls(True), DETACH),
+        (on.Start(RESUME), "review", do.ReviewCalls(), DETACH),
     ],
     "an adopted task may need a new run": [(on.Start(RESUME), "preparing", DETACH, do.Prepare())],
     "the sweep asks for a review": [
         (on.Recover(recovery.Review("unknown_effect")), "idle"),
         {"unsettled": True},
-        (on.Recover(recovery.Review("unknown_effect")), "review", do.ReviewCalls(True), DETACH),
+        (on.Recover(recovery.Review("unknown_effect")), "review", do.ReviewCalls(), DETACH),
     ],
     "the sweep expires a message": [
         (on.Recover(recovery.DeadLetter("no_agent")), "done", do.Expire("no_agent"), DETACH)
@@ -344,7 +344,7 @@ TRANSCRIPTS = {
     ],
     "new credentials do not settle a call": [
         SUSPENDED | {"needs_credentials": True, "unsettled": True},
-        (on.Answer(YES), "review", do.ReviewCalls(True), DETACH),
+        (on.Answer(YES), "review", do.ReviewCalls(), DETACH),
     ],
     "a recorded answer is offered to a busy agent again": [
         *REPLAYING,
@@ -802,7 +802,7 @@ TRANSCRIPTS = {
     "a run whose calls were cut is reviewed": [
         *REBOUND,
         {"unsettled": True},
-        (on.Committed(), "review", do.Attach(), do.ReviewCalls(False), DETACH),
+        (on.Committed(), "review", do.Attach(), do.ReviewCalls(), DETACH),
     ],
     "expired credentials suspend the task": [
         *TAKEN_OVER,
@@ -1049,7 +1049,7 @@ TRANSCRIPTS = {
             *before,
             {"unsettled": True},
             (on.InDoubt(operation), "holding", *HOLD),
-            (on.CallsHeld(), "review", do.ReviewCalls(True), ZOMBIE),
+            (on.CallsHeld(), "review", do.ReviewCalls(), ZOMBIE),
         ]
         for name, (before, operation) in CHECKED.items()
     },
@@ -1058,7 +1058,7 @@ TRANSCRIPTS = {
         CLOSES,
         (on.TurnEnding(), "closing", do.FinishTurn(True)),
         {"unsettled": True},
-        (on.InDoubt(do.FinishTurn(True)), "review", do.ReviewCalls(True), ZOMBIE),
+        (on.InDoubt(do.FinishTurn(True)), "review", do.ReviewCalls(), ZOMBIE),
     ],
     "a cancel overrules a doubt about the agent's ending": [
         *CANCELLING,
@@ -1088,7 +1088,7 @@ TRANSCRIPTS = {
         *HALTED,
         CLOSES,
         {"unsettled": True},
-        (ends(Close.FAILED), "review", do.ReviewCalls(True), ZOMBIE),
+        (ends(Close.FAILED), "review", do.ReviewCalls(), ZOMBIE),
     ],
     "a call that was settled meanwhile is left to the sweep": [
         *HALTED,
