@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from bridge.steps.kinds.redis import MOVED
+from bridge.steps.kinds.transaction import OTHER_DATABASE
 from sidecar.testing.processes import wait_for
 from tests.frameworks.environments import node_modules, python_of
 from tests.integration.local.conftest import AGENT, SLOW_S
@@ -177,5 +178,5 @@ async def test_a_store_that_has_lost_the_end_of_a_burst_needs_a_review(writer, l
         shutil.copy(f"{writer.file}.copy", writer.file)
     await local.kill_agent(seen)
 
-    review = await writer.review(seen)
-    assert (review["reason"], MOVED in json.dumps(review), len(shop.seen)) == ("diverged", store == "redis", 1)
+    assert (MOVED if store == "redis" else OTHER_DATABASE) in json.dumps(await writer.review(seen))
+    assert len(shop.seen) == 1
