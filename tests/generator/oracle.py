@@ -21,6 +21,7 @@ from tests.generator.keys import KEY, STEPS
 from tests.generator.programs import LONG_WAIT_S, REDIS, WORDS, uses
 
 SQL = ("insert", "transaction")
+BURST = "unrecorded-burst"
 COMMANDS = ("command", "order", "curl")
 COMMANDS_ARE_OBSERVED = os.geteuid() == 0 or not any(map(shutil.which, ("sudo", "doas", "newuidmap")))
 UNAWAITED = re.compile(r"(background|later)\.")
@@ -336,13 +337,16 @@ def doubted_words(trial, task, review, requests):
         at for kill in trial.kills for at in kill.open if at in own and _may_need_review(own[at], kill)
     )
     found = {}
-    for mark in review.get("effects") or [{"step": ""}]:
+    for mark in review.get("effects") or [{"step": BURST * (review.get("cause") == "burst")}]:
         reason = mark.get("reason", review["reason"])
         among = doubts if reason == "unknown_effect" else own
         named = re.findall(rf"{trial.run}[.\w]+(?![.\w~!])", requests.get(mark["step"], ""))
         words = [trial.words[at] for at in named[:1] if at in trial.words]
         words = words or [own[at] for at in among if _fits(own[at], mark.get("call", ""))]
-        if OWN_QUEUE in mark.get("because", ()):
+        if mark["step"] == BURST:
+            writes = sum(trial.notes["begin", at] for at, word in own.items() if is_quick_write(word))
+            is_allowed = writes > 1 and any(kill.whom != "agent" for kill in trial.kills)
+        elif OWN_QUEUE in mark.get("because", ()):
             is_allowed = words and words[0].get("queued") and trial.questions[task.at, reason] < len(trial.kills)
             words = [words[0] | {"do": "draw"}] if words else []  # the job has died, whatever it has paid
         elif mark.get("use") == COLLIDES:
@@ -387,6 +391,11 @@ def _cut_writes(trial, own, key, step):
             is_inside_lock = kill.whom == "agent" and any(each.startswith(f"{at}.") for each in kill.open)
             found += [] if is_inside_lock else [own[at] | {"doubted": step}]
     return found
+
+
+def is_quick_write(word):
+    """Whether a word writes to SQLite or Redis. It may make several writes, which may form a burst."""
+    return word["do"] in REDIS or (word["do"] in SQL and word.get("database") == "sqlite")
 
 
 def _fits(word, label):

@@ -26,7 +26,7 @@ KILLS_MAX = 3
 GO_ON_IF_DONE = ("stored_session", "open_question")
 """For these questions, ``not_done`` would only try the same again."""
 POLL_S = 0.1
-HOLD_S = 20
+HOLD_S, COMMIT_S = 20, 2
 ANSWER_S = {"heartbeat": 0.2, "poll": 0.1}
 """These words' calls take a while, so that a replay is quicker than the first run."""
 
@@ -128,6 +128,7 @@ class Trial:
         self._lingering, self._running, self._in_turn, self.crowded = set(), set(), set(), set()
         self._stores_answers = any(each.get("stores") for each in self.words.values())
         self._sidecar_kills = self._sidecar_restarts = 0
+        self._unsettled = {}  # by task, its last database write and when that ended
         self.questions, self.unanswered, self._doubted = Counter(), {}, {}
         self.keys, self._redis = {}, services.redis if uses(program, *REDIS) else None
         assert self._redis or not uses(program, *REDIS), keys.NO_REDIS
@@ -242,6 +243,8 @@ class Trial:
                 self._lingering.discard(at)
             elif what == "end":
                 self._open.discard(at)
+                if oracle.is_quick_write(self.words[at]):
+                    self._unsettled[self.task_of(at).at] = at, time.monotonic()
             elif what == "begin" and not self.notes["end", at]:
                 self._open.add(at)
                 if not oracle.is_held(self.words[at]):
@@ -275,6 +278,7 @@ class Trial:
     async def _called(self, call):
         self._log(f"service: {call.at} gets {call.answer}")
         self.calls.append(call)
+        self._unsettled.pop(self.task_of(call.at).at, None)  # its intent was committed after that outcome
         kills = len(self.kills)
         await self._events_of(call.at)
         word = self.words[call.at]
@@ -376,10 +380,20 @@ class Trial:
         await self.deployment.kill(kill.whom)
         self._read_notes()
         kill.begun, kill.open = {at for what, at in self.notes if what == "begin"}, set(self._open)
+        kill.open |= set() if kill.whom == "agent" else self._last_writes()
         kill.crowded = {at for at in self.crowded if self.task_of(at).state not in ENDED}
         kill.lingering = set(self._lingering)
         self._lingering.clear()
         self._spawn(recover())
+
+    def _last_writes(self):
+        """Returns the database writes whose outcomes may still await their commit, which no agent waits for."""
+        is_writing = {self.task_of(at).at for at in self._open if oracle.is_quick_write(self.words[at])}
+        return {
+            at
+            for task, (at, ended) in self._unsettled.items()
+            if task not in is_writing and time.monotonic() < ended + COMMIT_S
+        }
 
     async def _do_cancel(self, event):
         task = self.task_of(event["at"])
@@ -541,7 +555,9 @@ class Trial:
             if None in requests.values():
                 return
             self.reviews.append(review)
-            task.reviews.update(mark.get("reason", review["reason"]) for mark in review.get("effects") or [{}])
+            for mark in review.get("effects") or [review]:
+                is_burst = mark.get("cause") == "burst"
+                task.reviews.add(oracle.IN_FLIGHT if is_burst else mark.get("reason", review["reason"]))
             self._log(f"review: {task.at} {json.dumps(review)}")
             self._doubted[key] = oracle.doubted_words(self, task, review, requests)
         answers = {call.at: call.answer for call in [*self.calls, *await self._services.rows(self.run)]}
@@ -551,6 +567,8 @@ class Trial:
                 truths[step] = keys.truth(words[0], stored, self.words)
             elif not words and review["reason"] == "unknown_origin" and not self._has_unawaited_work(task):
                 truths[step] = []  # its request is not stored, but it can only be another task's
+            elif step == oracle.BURST:  # no record says which writes the journal lacks
+                truths[step] = None
             elif step.startswith("call-"):
                 truths[step] = _truth(task, words, answers)
             elif step:
@@ -566,7 +584,7 @@ class Trial:
             }
         else:
             task.is_cut, task.must_end_as = True, task.must_end_as or "FAILED"
-            self.unanswered[task.at] = review["reason"]
+            self.unanswered |= {} if oracle.BURST in truths else {task.at: review["reason"]}
         async with self._web.post(f"{self.deployment.control}/tasks", json=order) as answer:
             self.timeline.append(f"        operator: {order} gets {answer.status} {await answer.text()}")
 

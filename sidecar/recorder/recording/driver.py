@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Self
@@ -222,6 +222,7 @@ class StepDrivers:
         change_counters: the change counters of SQLite files, by their identities.
         adopted: in a test, the members that replace those of a copied intent, by task and call. None removes one.
         catch_up: journals the lines that hooks have sent without waiting. The proxy sets it.
+        before_turn_ends: is given the task of a run that may end its turn.
     """
 
     def __init__(
@@ -233,6 +234,7 @@ class StepDrivers:
         self.change_counters = BoundedDict[str, ChangeCounter](RUNS_KEPT)
         self.adopted: dict[tuple[str, int], Json] = {}
         self.catch_up: Callable[[], None] = lambda: None
+        self.before_turn_ends: Callable[[str], Awaitable[None]] | None = None
         self._commands = BoundedDict[str, RunCommands](RUNS_KEPT)
         self._replaced_ids = BoundedDict[str, set[str]](RUNS_KEPT)
 
@@ -329,6 +331,8 @@ class StepDrivers:
                     pending.tell(on.TurnEnding(pending.request, is_question, answers))
                     verdict = await pending.verdict(asyncio.Event())
                 if not isinstance(verdict, do.Hold):
+                    if self.before_turn_ends is not None:
+                        await self.before_turn_ends(run.task)
                     return True
                 is_diverged = verdict.entries and all(entry["reason"] == DIVERGED for entry in verdict.entries)
                 if is_diverged and await driver.start_over():

@@ -13,6 +13,7 @@ import asyncio
 import json
 import logging
 from contextlib import suppress
+from typing import NamedTuple
 
 from bridge.calls.identity.keys import Call
 from bridge.errors import FormatNewer
@@ -46,6 +47,11 @@ _OF_STORES = (StepKind.SQL, StepKind.REDIS)
 _AT_REST = (State.SUSPENDED, State.QUEUED)
 
 
+class _Runner(NamedTuple):
+    may_go: asyncio.Event
+    has_gone: asyncio.Event
+
+
 class SecondRunners:
     """Recognises the model calls with which a new process goes on with the loops of a dead one."""
 
@@ -54,7 +60,8 @@ class SecondRunners:
         self._agent, self._store = attribution.agent, attribution.store
         self._process: AgentProcess | None = None
         self._interrupted: dict[str, TaskLoops] = {}
-        self._loading = asyncio.Lock()
+        self._waiting: dict[_Runner, str] = {}
+        self._loading, steps.before_turn_ends = asyncio.Lock(), self.release
         self._key, self._given = f"own-effects/{env.config.program}", set[tuple[str, int]]()
 
     async def answer(self, asked: StepRequest) -> bool:
@@ -82,10 +89,22 @@ class SecondRunners:
             task,
             extra={"task": task, "fence": 0},
         )
-        if len(found) == 1 and await self._has_ended(task, asked.hung_up):
-            await self._give_final_answer(asked, *found[0])
-            return True
+        runner = _Runner(asyncio.Event(), asyncio.Event())
+        self._waiting[runner] = task
+        try:
+            if len(found) == 1 and await self._has_ended(task, asked.hung_up, runner.may_go):
+                await self._give_final_answer(asked, *found[0])
+                return True
+        finally:
+            del self._waiting[runner]
+            runner.has_gone.set()
         raise CallRefused("second_runner", "the sidecar has sent this job's message again, and that run does it")
+
+    async def release(self, task: str) -> None:
+        """Answers a task's second runners before its turn ends, so that they store nothing into the next turn."""
+        for runner in [runner for runner, its_task in self._waiting.items() if its_task == task]:
+            runner.may_go.set()
+            await wait_for_event(runner.has_gone, PATIENCE_S)
 
     async def answer_effect(self, asked: StepRequest) -> bool:
         """Takes an effect while no run is at work. Returns whether it has got an interrupted task's answer.
@@ -161,7 +180,7 @@ class SecondRunners:
         runs = self._attribution.runs_of("")
         return next((run for run in runs if run.task == task and run.journal and not run.halting), None)
 
-    async def _has_ended(self, task: str, hung_up: asyncio.Event) -> bool:
+    async def _has_ended(self, task: str, hung_up: asyncio.Event, is_ending: asyncio.Event) -> bool:
         """Waits for the end of a task's turn. Returns False if its re-run does not begin the loop."""
         deadline, has_begun, now = float("inf"), False, self._env.clock.monotonic
         while not hung_up.is_set() and (has_begun or now() < deadline):
@@ -170,7 +189,9 @@ class SecondRunners:
                 has_begun |= run.conversation.has_called_model
             elif (row := await self._store.handoff_row(task)) is None or row.terminal or row.state in _AT_REST:
                 return True
-            await wait_for_event(hung_up, POLL_S)
+            await wait_for_event(is_ending, POLL_S)
+            if is_ending.is_set():
+                return True
         return False
 
     async def _give_final_answer(self, asked: StepRequest, task: str, interrupted: Loop) -> None:
