@@ -1,6 +1,7 @@
-"""Measures many tasks at once under ``run --``, each streaming from a model at 50 tokens a second.
+"""Measures many tasks at once under ``run --``, each streaming from a model.
 
     python -m benchmarks.crowd [--tasks 50 500] [--ways alone sidecar killed] [--tokens N] [--chunk N] [--postgres]
+                               [--rate N] [--stamps]
 
 An a2a-sdk agent makes two model calls for each task, and streams their tokens on to the task's client. It runs
 alone, with a sidecar that has default options, and with a sidecar and one SIGKILL when half of all tokens have
@@ -39,7 +40,6 @@ from benchmarks.stand import MB, Agent, Sidecar, Stand, cpu_s, resident, server_
 from sidecar.testing.processes import Process, free_port, wait_for
 from sidecar.tools.demo import serving
 
-TOKEN_S = 1 / 50
 GROWTH_MAX = 1.2
 WAYS = ("alone", "sidecar", "killed")
 COMMAND = (sys.executable, "-m", "benchmarks.crowd")
@@ -48,10 +48,12 @@ PROBE_S = 0.25
 
 
 class Task(NamedTuple):
-    """The tokens in each of a task's model calls, and in each event that it sends."""
+    """The tokens in each of a task's model calls, in each event and in a second; and if events have timestamps."""
 
     tokens: int
     chunk: int
+    rate: int = 50
+    stamps: bool = False
 
 
 class Model(asyncio.Protocol):
@@ -81,19 +83,19 @@ class Model(asyncio.Protocol):
         self._transport.write(
             b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
         )
-        self._say(tokens, request["max_tokens"], time.monotonic())
+        self._say(tokens, request, time.monotonic())
 
-    def _say(self, tokens: list[str], count: int, began: float) -> None:
+    def _say(self, tokens: list[str], request: dict[str, int], began: float) -> None:
         if self._transport.is_closing():
             return
-        if len(tokens) == count:
+        if len(tokens) == request["max_tokens"]:
             end = _event({}, "stop") + _chunk(b"data: [DONE]\n\n") + _chunk(b"")
             self._transport.write(end)
             return
         tokens.append(f"{time.monotonic():.4f} ")
         self._transport.write(_event({"content": tokens[-1]}))
-        wait_s = began + len(tokens) * TOKEN_S - time.monotonic()
-        asyncio.get_running_loop().call_later(wait_s, self._say, tokens, count, began)
+        wait_s = began + len(tokens) / request["rate"] - time.monotonic()
+        asyncio.get_running_loop().call_later(wait_s, self._say, tokens, request, began)
 
 
 def _event(delta: dict[str, str], finish_reason: str | None = None) -> bytes:
@@ -125,7 +127,7 @@ class Writer(serving.Cancelable):
         print(json.dumps({"began": now, "name": context.get_user_input()}), flush=True)
         await event_queue.enqueue_event(new_task_from_user_message(context.message))
         updater = TaskUpdater(event_queue, context.task_id or "", context.context_id or "")
-        await write(updater, context.get_user_input(), *self._task)
+        await write(updater, context.get_user_input(), **self._task._asdict())
         await updater.complete()
 
 
@@ -188,6 +190,8 @@ def start(stand: Stand, way: str, task: Task, store: str) -> tuple[Process, Proc
         "--serve=agent",
         f"--tokens={task.tokens}",
         f"--chunk={task.chunk}",
+        f"--rate={task.rate}",
+        *["--stamps"] * task.stamps,
         "--port",
         str(agent_port),
     ]
@@ -331,18 +335,20 @@ def main() -> int:
     parser.add_argument("--ways", nargs="+", choices=WAYS, default=WAYS, help="the runs (default: all)")
     parser.add_argument("--tokens", type=int, default=50, help="tokens in a model call (default: 50)")
     parser.add_argument("--chunk", type=int, default=1, help="tokens in an event (default: 1)")
+    parser.add_argument("--rate", type=int, default=50, help="a model's tokens in a second (default: 50)")
+    parser.add_argument("--stamps", action="store_true", help="put the time into each event")
     parser.add_argument("--postgres", action="store_true", help="store the journal in Postgres, not in SQLite")
     parser.add_argument("--serve", choices=("model", "agent"), help=argparse.SUPPRESS)
     parser.add_argument("--port", type=int, help=argparse.SUPPRESS)
     given = parser.parse_args(namespace=argparse.Namespace(host="127.0.0.1"))
-    task = Task(given.tokens, given.chunk)
+    task = Task(given.tokens, given.chunk, given.rate, given.stamps)
     if given.serve == "model":
         uvloop.run(serve_model(given.port))
         return 0
     if given.serve == "agent":
         serving.serve(Writer(task), serving.card("writer", "Streams a model's answers.", given), given)
         return 0
-    if min(*given.tasks, *task) < 1 or task.tokens % task.chunk:
+    if min(*given.tasks, task.tokens, task.chunk, task.rate) < 1 or task.tokens % task.chunk:
         parser.error("all numbers must be positive, and --tokens a multiple of --chunk")
     os.environ |= {"NO_PROXY": "*", "no_proxy": "*", "PYTHONPATH": str(Path(__file__).parents[1])}
     results, met = {}, True

@@ -21,7 +21,7 @@ import asyncio
 import json
 import logging
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
@@ -129,22 +129,24 @@ class Bursts:
         for burst in [*self._open.values()]:
             burst.sender.shut()
 
-    def take(self, sender: Sender | None, line: bytes) -> None:
-        """Journals a line. It has no sender if it has come as a request."""
-        members = json.loads(line)
-        burst = self._open.get(name := members["burst"]) or self._unfinished.get(name)
+    def take(self, sender: Sender | None, lines: Sequence[bytes]) -> None:
+        """Journals some lines of one burst. They have no sender if they have come as a request."""
+        name = json.loads(lines[0])["burst"]
+        burst = self._open.get(name) or self._unfinished.get(name)
         if burst is None and sender is not None:
             burst = self._open[name] = _Burst(name, sender)
             sender.on_end = partial(self._end, burst)
             sender.follow()
-        elif burst is not None and burst.opener is not None:
+        elif burst is not None and (opener := burst.opener) is not None and opener.run.journal is not None:
             try:
-                self._journal(burst, burst.opener, members)
+                with opener.run.journal.gathering():
+                    for line in lines:
+                        self._journal(burst, opener, json.loads(line))
             except CallRefused:  # the run is lost
                 burst.is_whole = False
             except Exception:
                 burst.is_whole = False
-                log.exception("task %s: a write of a burst cannot be journalled", burst.opener.run.task)
+                log.exception("task %s: a write of a burst cannot be journalled", opener.run.task)
 
     def _journal(self, burst: _Burst, opener: OpenStep, members: Json) -> None:
         if "begin" in members:
@@ -162,7 +164,7 @@ class Bursts:
     def _begin(self, burst: _Burst, opener: OpenStep, request: StepRequest) -> LiveStep:
         journal, run, call = opener.journal, opener.run, request.call
         if (report := Report.parse(call.fresh.drawn)) is not None:
-            ValueJournal(journal, self._steps.secrets).record(report, call, may_wait=True)
+            ValueJournal(journal, self._steps.secrets).record(report, call)
         if self._attribution.is_contradicted(run, call):  # it may be any task's write
             asyncio.get_running_loop().call_soon(burst.sender.shut)
             for other in self._attribution.runs_of(""):

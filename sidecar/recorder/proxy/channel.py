@@ -31,8 +31,8 @@ class Sender:
         on_end: called once, after its last line.
     """
 
-    def __init__(self, connection: socket.socket, selector: selectors.BaseSelector, on_line: OnLine) -> None:
-        self._connection, self._selector, self._on_line = connection, selector, on_line
+    def __init__(self, connection: socket.socket, selector: selectors.BaseSelector, on_lines: OnLines) -> None:
+        self._connection, self._selector, self._on_lines = connection, selector, on_lines
         self._loop, self._unfinished = asyncio.get_running_loop(), b""
         self.on_end: Callable[[], None] = lambda: None
         connection.setblocking(False)
@@ -57,8 +57,8 @@ class Sender:
                 if not parts[-1]:
                     break
         *lines, self._unfinished = b"".join(parts).split(b"\n")
-        for line in filter(None, lines):
-            self._on_line(self, line)
+        if lines := [*filter(None, lines)]:
+            self._on_lines(self, lines)
         if parts[1:] and not parts[-1]:
             self.close()
             self.on_end()
@@ -70,7 +70,7 @@ class Sender:
         self._connection.close()
 
 
-OnLine = Callable[[Sender, bytes], None]
+OnLines = Callable[[Sender, list[bytes]], None]
 
 
 class Channel:
@@ -78,11 +78,11 @@ class Channel:
 
     Args:
         on_readings: takes a token, a process's name and its readings.
-        on_burst: takes every other line.
+        on_burst: takes the lines of a connection that is a burst's.
     """
 
     def __init__(
-        self, listener: socket.socket, on_readings: Callable[[str, str, Json], None], on_burst: OnLine
+        self, listener: socket.socket, on_readings: Callable[[str, str, Json], None], on_burst: OnLines
     ) -> None:
         self._listener, self._selector = listener, selectors.DefaultSelector()
         self._on_readings, self._on_burst = on_readings, on_burst
@@ -108,11 +108,12 @@ class Channel:
             (key.data or self._listener).close()
         self._selector.close()
 
-    def _take(self, sender: Sender, line: bytes) -> None:
-        if line.startswith(b'{"burst"'):
-            self._on_burst(sender, line)
+    def _take(self, sender: Sender, lines: list[bytes]) -> None:
+        if lines[0].startswith(b'{"burst"'):
+            self._on_burst(sender, lines)
             return
-        with suppress(MalformedJson):  # its hook could write only a part, and has reported it again
-            report = object_at(parse(line))
-            source = str(report.get("token")), str(report.get("process"))
-            self._readings.setdefault(source, {}).update(object_at(report, "clocks"))
+        for line in lines:
+            with suppress(MalformedJson):  # its hook could write only a part, and has reported it again
+                report = object_at(parse(line))
+                source = str(report.get("token")), str(report.get("process"))
+                self._readings.setdefault(source, {}).update(object_at(report, "clocks"))

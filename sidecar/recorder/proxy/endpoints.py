@@ -149,9 +149,8 @@ class Endpoints:
             await take_reads(self._proxy.config, self._recorder, json.loads(body))
             await self._finish({})
         elif target == "/.dhp/burst":
-            self._recorder.bursts.take(
-                None, await read_body(self._connection.body(), envelope, READS_BYTES_MAX, None)
-            )
+            line = await read_body(self._connection.body(), envelope, READS_BYTES_MAX, None)
+            self._recorder.bursts.take(None, [line])
             await self._finish({})
         elif target in ("/.dhp/values", "/.dhp/session"):
             await self._exchange(target, envelope)

@@ -127,7 +127,7 @@ class LocalPerformer(Performer):
         answer = self.answer_in(report)
         has_secret = live.has_secret(answer.content, answer.content_type)
         outcome, members, private = self._entry_of(live.step, answer, has_secret=has_secret)
-        live.append(outcome, members, private, may_wait=True)
+        live.append(outcome, members, private)
         if outcome is Outcome.ANSWERED:
             live.pending.tell(on.Delivered(live.pending.request, is_success="omitted" not in members))
 

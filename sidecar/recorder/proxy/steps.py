@@ -267,7 +267,7 @@ class OpenStep:
         self.driver.note_output()  # the run has gone on from its failures
         self._learn_known_secrets()
         pending = self.driver.begin(self.identity)
-        self.journal.append(self.performer.annotate(self, pending.note_begun()), may_wait=True)
+        self.journal.append(self.performer.annotate(self, pending.note_begun()))
         live = LiveStep(self, pending)
         self.run.calls.in_flight.add(live.settled)
         self.env.observer.count("calls.sent")
@@ -543,15 +543,13 @@ class LiveStep:
         while run.is_wanted and clock.monotonic() < deadline and is_needed(has_died or run.halting):  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
 
-    def append(
-        self, outcome: Outcome, members: Json, private: Json | None = None, *, may_wait: bool = False
-    ) -> int:
+    def append(self, outcome: Outcome, members: Json, private: Json | None = None) -> int:
         """Appends an outcome, with ``private`` encrypted. Returns its position, or 0 if the run may not write."""
         step = self.step
         self.settled.set()
         self.stop_waiting()
         try:
-            position = step.journal.append(self.pending.finish(outcome, members).entry, private, may_wait=may_wait)
+            position = step.journal.append(self.pending.finish(outcome, members).entry, private)
         except CallRefused:
             return 0
         if step.call.child is not None:

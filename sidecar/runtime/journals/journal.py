@@ -12,7 +12,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
@@ -104,6 +105,7 @@ class OwnedJournal:
         self._streams_wait_s = FAILOVER_S if env.config.store.remote else OUTAGE_REPORT_AFTER_S
         self._waiting: deque[_Batch] = deque()
         self._waiting_bytes = 0
+        self._gathered: list[Entry] | None = None
         self._sent: Tip = handoff.tip
         self.committed = handoff.tip.seq
         self._offering: asyncio.Task[None] | None = None
@@ -185,15 +187,35 @@ class OwnedJournal:
             self.handoff.apply(entry, {} if entry.kind in TERMINAL else None, trusted=True)
         if self.tap is not None:
             self.tap += entries
-        view = view_of(self.handoff) if view_of is not None else None
-        size = sum(len(draft.body) for draft in drafts)
+        if self._gathered is not None:
+            self._gathered += entries
+        else:
+            view = view_of(self.handoff) if view_of is not None else None
+            self._submit(entries, view, keys, inbox, may_wait=may_wait)
+        return self.handoff.tip.seq
+
+    @contextmanager
+    def gathering(self) -> Iterator[None]:
+        """Makes one append of the ``call`` entries of a block, which must not yield to the event loop."""
+        entries = self._gathered = list[Entry]()
+        try:
+            yield
+        finally:
+            self._gathered = None
+            if entries:
+                self._submit(entries, None, (), (), may_wait=True)
+
+    def _submit(
+        self, entries: list[Entry], view: TaskView | None, keys: Sequence[KeyRow], inbox: Sequence[int],
+        *, may_wait: bool,
+    ) -> None:  # fmt: skip
+        size = sum(len(entry.body or b"") for entry in entries)
         batch = _Batch(entries, view, keys, inbox, size, self._clock.monotonic())
         _pass(entries, "before_commit")
         self._waiting.append(batch)
         self._waiting_bytes += batch.size
         if self._offering is None:
             self._offer(batch, may_wait=may_wait)
-        return self.handoff.tip.seq
 
     def write_calls(self, *bodies: bytes, may_wait: bool = False) -> int:
         """Like ``write``, for ``call`` entries. The first ones keep the previous release away from the task."""
