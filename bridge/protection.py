@@ -48,6 +48,7 @@ _ALSO_FORGETS: Final = "a restarted agent also forgets this conversation, unless
 _LOSES_MEMORY: Final = (
     "a restarted agent loses what it holds in memory, but its model still gets this conversation"
 )
+_ASKS: Final = "it may have asked the client a question, which a replay leaves out, so a re-run may need a review"
 _IN_A_LOOP: Final = "a finished tool that used it does not run again; a kill in such a tool needs a review"
 _RECOVERIES: Final = {
     REPLAY: "a kill leads to a replay",
@@ -96,7 +97,7 @@ def _costs(handoff: Handoff, exemptions: Iterable[tuple[Use, Exempt]], *, has_la
         costs[_LATE_USE] = FORGETS
     if handoff.calls is not None and handoff.calls.has_lasting_session:
         costs = {cause: cost for cause, cost in costs.items() if cost != FORGETS}
-    return costs | coverage.unreplayable
+    return costs | dict.fromkeys(sorted(coverage.asking_tools), _ASKS) | coverage.unreplayable
 
 
 def last_late_use(handoff: Handoff, times: Mapping[str, int]) -> int:

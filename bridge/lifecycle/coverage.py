@@ -13,6 +13,7 @@ from typing import Any, Final
 from bridge.calls.stored.ledger import BURST, CallPhase
 from bridge.entries import BoundBody
 from bridge.lifecycle import answered
+from bridge.step_kinds import StepKind
 
 UNRECORDED: Final = "unrecorded"
 """The reason of a review before a re-run that may repeat something that is not recorded."""
@@ -46,6 +47,7 @@ class Coverage:
         is_checked: the system has checked the hook in a run.
         exemptions: the rule, the verb and the target of each use in an ``exempt`` entry.
         unreplayable: by label, the finished steps that a re-run cannot be given, each with the cause and the cost.
+        asking_tools: the labels of the MCP calls that were open when the task asked its client a question.
         obstacles: the other causes for which its turns cannot be given to a restarted agent.
     """
 
@@ -64,8 +66,10 @@ class Coverage:
     is_checked: bool = False
     exemptions: dict[tuple[str, ...], None] = field(default_factory=dict)
     unreplayable: dict[str, str] = field(default_factory=dict)
+    asking_tools: set[str] = field(default_factory=set)
     obstacles: set[str] = field(default_factory=set)
     _unseen: dict[int, str] = field(default_factory=dict)  # the labels of the commands that are ``NOT_SEEN``
+    _tools: dict[int, str] = field(default_factory=dict)  # the labels of the newest run's open MCP calls
     _open: dict[int, tuple[str, bool]] = field(default_factory=dict)  # by call: its label, and if it is an effect
 
     @property
@@ -89,7 +93,7 @@ class Coverage:
         if body.get("fresh"):
             self._note_gap(holds=self.is_unconfirmed)
             self.is_unconfirmed, self.outlives = True, "outlives" in body
-            self.is_guarded = "guarded" in body
+            self.is_guarded, self._tools = "guarded" in body, {}
         if "hooked" in body:
             self.is_hooked, self.is_unconfirmed = True, False
         else:
@@ -101,6 +105,10 @@ class Coverage:
         self._note_step(phase, body)
         if phase == CallPhase.INTENT:
             self._note_gap(holds=self.is_unconfirmed)
+            if body.get("kind") in (StepKind.MCP, StepKind.STDIO):
+                self._tools[body["call"]] = body["label"]
+        elif phase in (CallPhase.ANSWER, CallPhase.FAILED):
+            self._tools.pop(body["call"], None)
         elif phase == CallPhase.RESUME and body.get("review"):  # a plan has stopped the run before its message
             self.on_unsent()
         elif phase in (CallPhase.UNRECORDED, CallPhase.OUTSIDE):
@@ -138,6 +146,10 @@ class Coverage:
         self.further |= dict.fromkeys(uses)
         self.unreviewed.update(uses)
         self._note_gap(holds=has_gap)
+
+    def on_question(self) -> None:
+        """Applies a ``suspended`` entry."""
+        self.asking_tools.update(self._tools.values())
 
     def on_owner_lost(self) -> None:
         """Notes that a sidecar has claimed the task while a run was at work."""

@@ -362,6 +362,7 @@ def _on_suspended(handoff: Handoff, _: Entry, __: Json) -> None:
     # A message sent before the agent's question does not answer it and must not resume the task.
     handoff.due, handoff.forwards = {}, {}
     handoff.last_review = None
+    handoff.coverage.on_question()
 
 
 def _cancel(handoff: Handoff, _: Entry, body: CancelBody) -> None:
