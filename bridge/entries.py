@@ -149,6 +149,7 @@ class OrphanedBody(SpendBody, total=False):
     to: str  # the sidecar that should claim it
     unsent: bool  # no agent received the newest run, so it does not count as an attempt
     queue: Json  # a ``queue.Place``
+    exit: str  # how the agent's process has ended, in words
 
 
 class RewoundBody(TypedDict, total=False):

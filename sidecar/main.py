@@ -58,6 +58,7 @@ from sidecar.launch.boundary import check_state_directory, prepare_user
 from sidecar.launch.launcher import Launcher
 from sidecar.launch.link import LaunchedLink
 from sidecar.launch.pod_watch import PodWatch
+from sidecar.launch.process import Exit
 from sidecar.launch.supervision import Services
 from sidecar.ops import readiness, stored_keys
 from sidecar.ops.control import control_app, reviews_route
@@ -807,14 +808,11 @@ def _keepers(
     async def spared() -> set[int]:
         return await proxy.commands.spared() if proxy and proxy.commands else set()
 
-    services = Services(
-        sidecar.link,
-        sidecar.supervisor.crash_guard.agent_exited,
-        serving,
-        before_start,
-        spared,
-        sidecar.agent.workers,
-    )
+    def exited(end: Exit) -> None:
+        sidecar.supervisor.crash_guard.agent_exited(end.crashed)
+        sidecar.agent.note_exit(str(end))
+
+    services = Services(sidecar.link, exited, serving, before_start, spared, sidecar.agent.workers)
     env = for_agent(config, os.environ)
     if proxy is None:
         return Launcher(config, env, services)

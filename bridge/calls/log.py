@@ -119,6 +119,17 @@ class CallLog:
         rows = [each for each in self.rows if step in (each.step, str(each.call)) and entry in (0, each.entry)]
         return max(rows, key=lambda each: (each.source is not Source.REPLAYED, each.entry), default=None)
 
+    @property
+    def spent(self) -> Cost:
+        """The cost of the calls that were sent. A try that has no outcome counts like the next try of its call."""
+        costs, following = [self.spend.spent], dict[int, Cost]()
+        for row in reversed([row for row in self.rows if row.is_model and row.was_sent]):
+            if row.cost is not None:
+                following[row.call] = row.cost
+            elif row.duration_ms is None:
+                costs.append(following.get(row.call, Cost(unknown=1)))
+        return Cost.total(costs)
+
     def request(self, row: CallRow) -> StoredRequest | None:
         """Returns a call's request, if that is stored. A replay has the request of its recording."""
         with suppress(*_UNREADABLE):

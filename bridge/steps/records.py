@@ -213,7 +213,8 @@ class Recording:
 
         A label alone does not tell two payments apart, because it leaves their bodies out and masks their ids.
         """
-        is_alike = bool(self.varying_paths) and self.label == call.label and self.has_caller_of(call)
+        is_excused = bool(self.varying_paths) and not self.is_overruled  # by the word about an earlier call
+        is_alike = is_excused and self.label == call.label and self.has_caller_of(call)
         if not (is_alike or self.may_stand_for(call)):
             return False
         paths = call.differences(self.outline) if self.outline else ()

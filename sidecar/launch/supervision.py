@@ -45,7 +45,7 @@ class Services(NamedTuple):
 
     Attributes:
         link: attached to the agent while it serves.
-        exited: called when a serving agent has ended, with whether it failed by itself.
+        exited: called when a serving agent has ended, with its exit.
         serving: called with a line about the agent when it first serves.
         before_start: awaited before each start, while none of the agent's processes is left.
         spared: returns the processes that outlive a dead agent, with their descendants.
@@ -53,7 +53,7 @@ class Services(NamedTuple):
     """
 
     link: LaunchedLink
-    exited: Callable[[bool], None]
+    exited: Callable[[Exit], None]
     serving: Callable[[str], None]
     before_start: Callable[[], Awaitable[None]]
     spared: Callable[[], Awaitable[Collection[int]]]
@@ -169,7 +169,7 @@ class Supervision:
         served_s = None if self._serving_since is None else time.monotonic() - self._serving_since
         is_last = process.has_keeper and self.ends_keeper(end, served_s)
         if served_s is not None:
-            self._services.exited(end.crashed)
+            self._services.exited(end)
         with suppress(KeeperLost):
             await process.kill(spared=self._services.spared)
         self.on_ended()

@@ -164,7 +164,7 @@ def calls(reader: JournalReader, screen: CommandOutput, prefix: str, step: str =
             screen.object(row.as_json())
     elif log.rows:
         _print_table(screen, log.rows)
-        screen.line(f"cost at list prices: {log.spend.spent} spent, {log.spend.saved} saved by replay")
+        screen.line(f"cost at list prices: {log.spent} spent, {log.spend.saved} saved by replay")
     else:
         screen.line("no recorded calls")
     return OK

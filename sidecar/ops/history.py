@@ -231,7 +231,7 @@ class History:
     def _dispatched(self, entry: Entry, body: DispatchedBody) -> None:
         self._start_span("wait", entry.at)
         kind = body["intent"]["kind"]
-        self.title = (text_of(message_of(body)) if kind.startswith(OF_CLIENTS) else kind)[:200]
+        self.title = (text_of(message_of(body)) if kind.startswith(OF_CLIENTS) else kind).strip()[:200]
 
     def _claimed(self, entry: Entry, body: ClaimedBody) -> None:
         reason = body.get("reason", "")
@@ -338,7 +338,8 @@ def _cause(kind: Kind, body: Mapping[str, object], owner: str, agent: str) -> st
     reason = str(body.get("reason"))
     if kind is Kind.CLAIMED or reason in _CAUSES_OF_ORPHANS:
         causes = _CAUSES_OF_CLAIMS if kind is Kind.CLAIMED else _CAUSES_OF_ORPHANS
-        return causes.get(reason, "").format(owner=owner, agent=agent)
+        ending = f" (it {body['exit']})" if "exit" in body else ""
+        return causes.get(reason, "").format(owner=owner, agent=agent) + ending
     return f"{owner} gave the run up ({reason.replace('_', ' ')})"
 
 

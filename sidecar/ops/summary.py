@@ -21,7 +21,7 @@ from bridge.lifecycle.deadletter import dead_letter_info, settled_by
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
-from bridge.protection import PROTECTED
+from bridge.protection import PROTECTED, Protection
 from bridge.steps.attribution import REFUSED_KEY
 from sidecar.base.util.command_line import BOLD, counted, visible
 from sidecar.ops import inspect
@@ -34,6 +34,7 @@ from sidecar.ops.verify import fold_valid_prefix
 
 Line = tuple[str, str]
 """A label, which may be empty, and its text."""
+RETRY_WARNING = "a retry repeats work that is not recorded; check that first"
 _MARGIN, _NARROWEST, _SHORT_ID = 10, 30, 8
 _ITEMS_MAX, _NAMED_MAX = 12, 3
 _STATES = {
@@ -93,10 +94,10 @@ class _Summary:
         self, reader: JournalReader, handoff: Handoff, entries: Sequence[Entry], options: Sequence[str]
     ) -> None:
         self._reader, self._handoff, self._entries, self._options = reader, handoff, entries, options
-        self._history, self._rows = History(entries), call_log(entries).rows
+        self._history = History(entries)
         self._protection = inspect.protection_of(handoff, entries, inspect.late_uses(reader, handoff.task_id))
         self._is_protected = self._protection is not None and self._protection.verdict == PROTECTED
-        self._kills = [] if is_erased(entries) else self._history.interruptions
+        self._balance = Balance(handoff, entries, self._history, call_log(entries).rows, self._protection)
         refusal = inspect.refusal_notice(reader.value(REFUSED_KEY + handoff.task_id))
         self._warnings = [*filter(None, dict.fromkeys([refusal, *warnings_of(entries).values()]))]
         self._related = [*inspect.relatives(reader, handoff)]
@@ -119,14 +120,7 @@ class _Summary:
                 yield "", assumed[0] + f", and {len(assumed) - 1} more" * (len(assumed) > 1)
             if self._is_protected and not protection.is_checked:
                 yield "", protection.system_check
-        if sent := _totals([each for each in self._rows if each.was_sent]):
-            yield "sent", sent
-        if earlier := max(0, len(self._kills) - most):
-            yield "earlier", counted(earlier, "interruption")
-            yield from self._balance(0, earlier)
-        for at, kill in enumerate(self._kills[earlier:], earlier):
-            yield day(kill.at).split()[-1], kill.cause + f"; run {kill.run} took over" * bool(kill.run)
-            yield from self._balance(at, at + 1)
+        yield from self._balance.lines(most)
         yield from _first("warning", self._warnings, most)
         yield from _first("also", self._related, most)
 
@@ -141,6 +135,52 @@ class _Summary:
             yield "", "the agent gave no reason; see its log" if history.error == State.FAILED else history.error
         elif history.review:
             yield from _first("", [each["question"] for each in advice("", history.review)["questions"]], 2)
+
+    def next_commands(self) -> Iterator[Line]:
+        """Yields what the task needs of its user."""
+        state, task = self._handoff.state, self._handoff.public
+        if state is State.REVIEW:
+            yield "next", self.command("review show")
+        elif state is State.SUSPENDED and not self._history.is_worker and not self._handoff.due:
+            address = send_arguments(self._reader.value(CONTROL_OPTIONS))
+            yield "next", command_line("send", ["--task", task, "TEXT"], address)
+        elif state not in FINAL and not self._history.is_worker:
+            yield "next", "wait; if its sidecar is down, repeat your dhp-sidecar run command"
+        elif dead_letter_info(self._entries) and settled_by(self._entries) is None:
+            if not self._is_protected:
+                yield "warning", RETRY_WARNING
+            deadline = self._history.is_worker and self._handoff.dispatched["intent"]["contract"]["deadline"]
+            has_passed = bool(deadline) and datetime.fromisoformat(str(deadline)) < datetime.now(UTC)
+            yield "next", self.command("dlq retry", *["--deadline", "YYYY-MM-DDTHH:MM:SSZ"] * has_passed)
+
+    def command(self, action: str, *words: str) -> str:
+        """Returns a command about the task, ready to paste."""
+        task = self._handoff.public
+        name = task[:_SHORT_ID] if len(self._reader.find_public(task[:_SHORT_ID])) == 1 else task
+        return command_line(action, [name, *words], self._options)
+
+
+class Balance:
+    """What a task has sent, and what each kill has cost and saved. ``show`` and the console both print it."""
+
+    def __init__(
+        self, handoff: Handoff, entries: Sequence[Entry], history: History, rows: Sequence[CallRow],
+        protection: Protection | None,
+    ) -> None:  # fmt: skip
+        self._handoff, self._entries, self._rows = handoff, entries, rows
+        self._is_protected = protection is not None and protection.verdict == PROTECTED
+        self._kills = [] if is_erased(entries) else history.interruptions
+
+    def lines(self, most: int) -> Iterator[Line]:
+        """Yields the totals, and the last ``most`` kills, each labelled with its time."""
+        if sent := _totals([each for each in self._rows if each.was_sent]):
+            yield "sent", sent
+        if earlier := max(0, len(self._kills) - most):
+            yield "earlier", counted(earlier, "interruption")
+            yield from self._balance(0, earlier)
+        for at, kill in enumerate(self._kills[earlier:], earlier):
+            yield day(kill.at).split()[-1], kill.cause + f"; run {kill.run} took over" * bool(kill.run)
+            yield from self._balance(at, at + 1)
 
     def _balance(self, first: int, end: int) -> Iterator[Line]:
         """Yields what a range of the kills has cost and saved."""
@@ -173,29 +213,6 @@ class _Summary:
             if body.get("phase") not in (CallPhase.FORMAT, CallPhase.RESUME):
                 return entry.kind is Kind.REVIEW
         return False
-
-    def next_commands(self) -> Iterator[Line]:
-        """Yields what the task needs of its user."""
-        state, task = self._handoff.state, self._handoff.public
-        if state is State.REVIEW:
-            yield "next", self.command("review show")
-        elif state is State.SUSPENDED and not self._history.is_worker and not self._handoff.due:
-            address = send_arguments(self._reader.value(CONTROL_OPTIONS))
-            yield "next", command_line("send", ["--task", task, "TEXT"], address)
-        elif state not in FINAL and not self._history.is_worker:
-            yield "next", "wait; if its sidecar is down, repeat your dhp-sidecar run command"
-        elif dead_letter_info(self._entries) and settled_by(self._entries) is None:
-            if not self._is_protected:
-                yield "warning", "a retry repeats work that is not recorded; check that first"
-            deadline = self._history.is_worker and self._handoff.dispatched["intent"]["contract"]["deadline"]
-            has_passed = bool(deadline) and datetime.fromisoformat(str(deadline)) < datetime.now(UTC)
-            yield "next", self.command("dlq retry", *["--deadline", "YYYY-MM-DDTHH:MM:SSZ"] * has_passed)
-
-    def command(self, action: str, *words: str) -> str:
-        """Returns a command about the task, ready to paste."""
-        task = self._handoff.public
-        name = task[:_SHORT_ID] if len(self._reader.find_public(task[:_SHORT_ID])) == 1 else task
-        return command_line(action, [name, *words], self._options)
 
 
 def costs(rows: Sequence[CallRow], previous: int, seq: int, following: int) -> Iterator[str]:

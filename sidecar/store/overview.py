@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from typing import Any
 
 import orjson
@@ -26,7 +25,6 @@ SEARCHED_BYTES = 256 << 10
 """A search reads this much of each entry."""
 HOLDS_MESSAGE = "kind IN ('dispatched', 'input', 'event', 'completed', 'failed', 'canceled', 'rejected', 'reply')"
 
-_TEXT = re.compile(rb'"text"\s*:\s*("(?:[^"\\]+|\\u....|\\[^u])*+)')
 _KINDS = {kind.value: kind for kind in Kind}
 
 
@@ -73,20 +71,40 @@ def is_for_failed(scan: TaskScan) -> bool:
 
 
 def with_text(text: str, by_id: Iterable[Sequence[Any]], candidates: Iterable[Sequence[Any]]) -> list[ScannedTask]:
-    """Returns the tasks that were found by an id, and those with a message that holds a text, in any case.
+    """Returns the tasks that were found by an id, and those with a message that has some words.
 
     Args:
-        text: the words to find.
+        text: the words to find, in any order and case.
         by_id: rows of ``ScannedTask``.
         candidates: such rows, each with the body of an entry in which the database has found the longest word.
     """
-    found, wanted = {row[0]: ScannedTask(*row) for row in by_id}, " ".join(text.lower().split())
+    found, words = {row[0]: ScannedTask(*row) for row in by_id}, text.lower().split()
     for *row, body in candidates:
-        for quoted in () if row[0] in found else _TEXT.findall(body[:SEARCHED_BYTES]):
-            with suppress(orjson.JSONDecodeError):
-                if wanted in " ".join(orjson.loads(quoted.decode(errors="ignore") + '"').lower().split()):
-                    found[row[0]] = ScannedTask(*row)
+        content = "" if row[0] in found else _content(bytes(body[:SEARCHED_BYTES])).lower()
+        if content and all(word in content for word in words):
+            found[row[0]] = ScannedTask(*row)
     return [*found.values()]
+
+
+def _content(body: bytes) -> str:
+    """Returns the text, the data and the file names in an entry's parts. Of a cut entry, it has all after them."""
+    try:
+        values, found = [orjson.loads(body)], list[str]()
+    except orjson.JSONDecodeError:
+        return body.partition(b'"parts"')[2].decode(errors="ignore")
+    while values:
+        value = values.pop()
+        if isinstance(value, dict) and isinstance(parts := value.get("parts"), list):
+            found += (_part_content(part) for part in parts if isinstance(part, dict))
+        elif isinstance(value, dict | list):
+            values += value.values() if isinstance(value, dict) else value
+    return " ".join(found)
+
+
+def _part_content(part: dict[str, Any]) -> str:
+    if "data" in part:
+        return orjson.dumps(part["data"]).decode()
+    return str(part.get("text") or part.get("filename") or part.get("url") or "")
 
 
 def usage_rows(rows: Iterable[Sequence[Any]]) -> Iterator[Sequence[Any]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable, Mapping, Sequence
+from hashlib import sha256
 from typing import Any, NamedTuple
 
 from starlette.datastructures import QueryParams
@@ -16,13 +17,15 @@ from bridge.lifecycle.work import PRINCIPAL
 from sidecar.base.errors import BadInput, ConfigError, OrderRefused, SidecarError
 from sidecar.base.ports import StoreInspector
 from sidecar.base.records import Json, TaskOrder
+from sidecar.base.util.caches import BoundedDict
 from sidecar.base.util.command_line import REASON_MAX, visible
 from sidecar.ops.answers import answer_of
 from sidecar.ops.web.deps import ConsoleDeps
 from sidecar.ops.web.index import Row
+from sidecar.runtime.agent_state.task_ids import journal_of
 
 TASKS_MAX = 1000
-_AT_ONCE = 4
+_AT_ONCE, _REMEMBERED = 4, 100
 _DONE = {
     "retry": "sent again as",
     "discard": "discarded",
@@ -89,14 +92,18 @@ def _answers(form: QueryParams) -> Json:
     """Returns a review's answers. Step names travel as JSON, because browsers change line breaks in a form."""
     done, not_done, responses = Json(), [], Json()
     for number, name in enumerate(form.getlist("step")):
-        outcome, text, status = (form.get(f"{each}-{number}") for each in ("outcome", "result", "status"))
+        outcome, text, status, headers = (
+            form.get(f"{field}-{number}", "").replace("\r\n", "\n")
+            for field in ("outcome", "result", "status", "headers")
+        )
         try:
             step = str(json.loads(name))
             if outcome == "done":
-                result, response = answer_of(
-                    (text or "").strip() or None, status or "", is_http=status is not None
-                )
+                fields, is_http = [*filter(str.strip, headers.split("\n"))], f"status-{number}" in form
+                result, response = answer_of(text if text.strip() else None, status, fields, is_http=is_http)
                 (responses if response else done)[step] = response or result
+            elif (text + status + headers).strip():
+                raise ValueError("the next run makes the call itself, so it takes no result, status or header")
             elif outcome == "not_done":
                 not_done.append(step)
         except (ValueError, ConfigError) as error:
@@ -104,6 +111,29 @@ def _answers(form: QueryParams) -> Json:
     if not (review := form.get("review", "1")).isdecimal() or len(review) > 9:
         raise BadInput("the form names no review", "open the page of reviews again")
     return {"done": done, "not_done": tuple(not_done), "responses": responses, "review": int(review)}
+
+
+class Submissions:
+    """Carries each form out once. A double click or a reload gets the results of the first submission."""
+
+    def __init__(self, deps: ConsoleDeps, store: StoreInspector) -> None:
+        self._deps, self._store = deps, store
+        self._known = BoundedDict[bytes, asyncio.Task[list[Result]]](_REMEMBERED)
+
+    async def carry_out(self, form: QueryParams, orders: Sequence[TaskOrder]) -> list[Result]:
+        """Returns the results of a form's orders. They go on if the browser hangs up, as at a second click."""
+        key = sha256(str(form).encode()).digest()
+        if (first := self._known.get(key)) is not None:
+            results = await asyncio.shield(first)
+            if any(result.outcome == "done" for result in results) and not await self._asks_again(orders[0]):
+                return results
+        self._known[key] = work = asyncio.create_task(carry_out(orders, self._deps, self._store))
+        return await asyncio.shield(work)
+
+    async def _asks_again(self, order: TaskOrder) -> bool:
+        """Returns whether a later review is open. The refusal of the old answer then says so."""
+        view = await self._store.view(await journal_of(self._store, order.task))
+        return order.action == "resolve" and view is not None and view.state == State.REVIEW
 
 
 async def carry_out(orders: Sequence[TaskOrder], deps: ConsoleDeps, store: StoreInspector) -> list[Result]:

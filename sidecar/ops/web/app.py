@@ -41,6 +41,7 @@ from sidecar.ops.inspect import NoSuchTask, lines_of
 from sidecar.ops.operators import read_body
 from sidecar.ops.orders import Answer
 from sidecar.ops.reviews import arguments_of, control_options
+from sidecar.ops.summary import RETRY_WARNING
 from sidecar.ops.web import actions, pages, picture
 from sidecar.ops.web.deps import PREFIX, ConsoleDeps
 from sidecar.ops.web.hosts import Hosts
@@ -57,7 +58,12 @@ REFRESH_S, REFRESH_MAX_S = 1.0, 15.0
 BUSY_SHARE = 0.1
 """A page that is slow to build is refreshed less often, so that it takes about this share of the time."""
 _FORM_BYTES_MAX, _SEARCH_MAX = 256 << 10, 1000
+_CONDITIONS = {"q": "search", "state": "state", "attempts": "min. attempts"}
 _STATES = [*A2A_STATES, *(state for state in State if state is not State.ABSENT and state not in A2A_STATES)]
+_LINK_REFUSED = (
+    "This link does not log in: it has been used, is over an hour old, is incomplete, or is from before a restart "
+    "of the sidecar."
+)
 _HEADERS = {
     "content-security-policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
@@ -88,8 +94,9 @@ class Console:
         url = deps.config.store.url
         self._deps, self._store = deps, backend_for(url).open_inspector(url)
         self._logins, self._hosts = Logins(deps.operators), Hosts(deps, self._store)
-        self._index = TaskIndex(deps, self._store.overview(), self._hosts)
+        self._index = TaskIndex(deps, self._store, self._hosts)
         self._records = TaskRecords(self._store, deps.cluster)
+        self._submissions = actions.Submissions(deps, self._store)
         self._closing, self._streams = asyncio.Event(), 0
         self.answer_peer = self._index.answer_peer
         route = self._route
@@ -156,7 +163,7 @@ class Console:
             return _error(answer.status, problem["detail"], problem["hint"])
         query = request.scope["query_string"].decode("latin-1")
         target = f"{request.scope['path']}?{query}".rstrip("?") if request.method == "GET" else PREFIX
-        return Page("login", {"next": target, "wrong": False}, HTTPStatus.UNAUTHORIZED)
+        return Page("login", {"next": target, "problem": ""}, HTTPStatus.UNAUTHORIZED)
 
     async def _read_form(self, request: Request) -> Page | None:
         if isinstance(body := await read_body(request, _FORM_BYTES_MAX), Answer):
@@ -213,16 +220,15 @@ class Console:
                 while not self._closing.is_set() and self._logins.refusal(request) is None:
                     began, page = time.monotonic(), await self._handle(request, handler)
                     assert isinstance(page, Page)
-                    if page.status == HTTPStatus.SERVICE_UNAVAILABLE:  # the visitor keeps the last good page
-                        sent = b""
-                        yield f"event: trouble\ndata: {json.dumps(page.values['text'])}\n\n"
-                    elif (html := await self._render(request, page)) != sent:
-                        sent = html
+                    trouble = page.values["text"] if page.status == HTTPStatus.SERVICE_UNAVAILABLE else ""
+                    if not trouble and (html := await self._render(request, page)) != sent:
+                        sent = html  # in trouble, the visitor keeps the last good page
                         yield f"data: {json.dumps(html.decode())}\n\n"
-                    else:
-                        yield ": unchanged\n\n"
-                    pause_s = max(REFRESH_S, (time.monotonic() - began) / BUSY_SHARE)
-                    await wait_for_event(self._closing, min(pause_s, REFRESH_MAX_S))
+                    took_s = time.monotonic() - began
+                    pause_s = min(max(REFRESH_S, took_s / BUSY_SHARE), REFRESH_MAX_S)
+                    sign = {"trouble": trouble, "next_ms": int((pause_s + took_s) * 1000)}
+                    yield f"event: sign\ndata: {json.dumps(sign)}\n\n"
+                    await wait_for_event(self._closing, pause_s)
             finally:
                 self._streams -= 1
 
@@ -303,12 +309,15 @@ class Console:
         name, task = request.query_params.get("action", ""), request.query_params.get("task")
         if (action := actions.ACTIONS.get(name)) is None:
             raise BadInput("no action was chosen", f"choose one of {', '.join(actions.ACTIONS)}")
-        if task:
-            found = QueryResult([(await self._records.read(task)).row])
-        else:
-            found = await self._index.find(Filter(**_filter_query(request.query_params)))
+        query = _filter_query(request.query_params)
+        record = await self._records.read(task) if task else None
+        found = QueryResult([record.row]) if record else await self._index.find(Filter(**query))
+        protection = record.protection if record and name == "retry" else None
         rows: list[Row] = [row for row in found.rows if action.applies(row)]
-        values = {"rows": rows[: actions.TASKS_MAX], "left": len(rows[actions.TASKS_MAX :])}
+        values: dict[str, Any] = {"rows": rows[: actions.TASKS_MAX], "left": len(rows[actions.TASKS_MAX :])}
+        values |= {"retry_warning": RETRY_WARNING, "local_tools": LOCAL_TOOLS}
+        values["repeats"] = protection.lines if protection else []
+        values["conditions"] = {label: query[key] for key, label in _CONDITIONS.items() if query[key]}
         return Page("confirm", {**values, "action": name, "found": found, "skipped": len(found.rows) - len(rows)})
 
     async def _fork(self, request: Request) -> Page:
@@ -320,7 +329,7 @@ class Console:
     async def _orders(self, request: Request) -> Page | Response:
         by = f"console at {request.client.host if request.client else 'an unknown address'}"
         orders = actions.orders_of(request.state.form, by)
-        results = await actions.carry_out(orders, self._deps, self._store)
+        results = await self._submissions.carry_out(request.state.form, orders)
         done = sum(each.outcome == "done" for each in results)
         log.info("%s ordered %s: done for %d of %d tasks", by, orders[0].action, done, len(results))
         if orders[0].action == FORK and done == len(results) == 1:  # so that a reload does not fork again
@@ -331,20 +340,23 @@ class Console:
     async def _login_page(self, request: Request) -> Page | Response:
         if (refusal := self._refusal(request)) is None:
             return RedirectResponse(PREFIX, HTTPStatus.SEE_OTHER)
-        return Page("login", {"next": PREFIX, "wrong": False}) if refusal.template == "login" else refusal
+        problem = _LINK_REFUSED if "refused" in request.query_params else ""
+        return Page("login", {"next": PREFIX, "problem": problem}) if refusal.template == "login" else refusal
 
     async def _log_in(self, request: Request) -> Page | Response:
         form = request.state.form
         target = form.get("next", "") if re.match(rf"{PREFIX}[/?]", form.get("next", "")) else PREFIX
         if self._logins.log_in(request, form.get("token", "").strip()):
             return RedirectResponse(target, HTTPStatus.SEE_OTHER)
-        return Page("login", {"next": target, "wrong": True}, HTTPStatus.UNAUTHORIZED)
+        return Page(
+            "login", {"next": target, "problem": "That is not an operator's token."}, HTTPStatus.UNAUTHORIZED
+        )
 
     def _follow_link(self, request: Request) -> Response:
         """Logs in with a link's ticket. A used one leads to the login page, unless the visitor has a session."""
         if key := self._deps.operators.redeem(request.query_params["ticket"]):
             self._logins.log_in(request, key)
-        return RedirectResponse(PREFIX, HTTPStatus.SEE_OTHER)
+        return RedirectResponse(PREFIX if key else f"{PREFIX}/login?refused=link", HTTPStatus.SEE_OTHER)
 
     async def _log_out(self, request: Request) -> Response:
         self._logins.log_out(request)

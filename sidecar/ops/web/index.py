@@ -25,7 +25,7 @@ from bridge.lifecycle.public_ids import public_in
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.summary import WORKING
 from bridge.lifecycle.work import GROUP, PRINCIPAL
-from sidecar.base.ports import StoreOverview
+from sidecar.base.ports import StoreInspector
 from sidecar.base.records import ScannedTask, TaskScan
 from sidecar.base.util.caches import BoundedDict
 from sidecar.ops.calls import call_log
@@ -193,8 +193,9 @@ class QueryResult(msgspec.Struct):
 class TaskIndex:
     """Answers queries from the local store and, where that holds only some tasks, from the other voters."""
 
-    def __init__(self, deps: ConsoleDeps, overview: StoreOverview, hosts: Hosts) -> None:
-        self._cluster, self._overview, self._hosts = deps.cluster, overview, hosts
+    def __init__(self, deps: ConsoleDeps, store: StoreInspector, hosts: Hosts) -> None:
+        self._cluster, self._store, self._overview, self._hosts = deps.cluster, store, store.overview(), hosts
+        self._titles = BoundedDict[str, str](EXAMINED_MAX)
         self._idle_s = deps.config.front.idle_limit_s
         self._cache = BoundedDict[str, Row](3 * EXAMINED_MAX)
 
@@ -283,7 +284,18 @@ class TaskIndex:
                 if len(found.rows) > wanted.limit:
                     found.rows, found.more = found.rows[: wanted.limit], True
                     break
+        if not wanted.priced:  # the summary shows no titles
+            found.rows = [await self._with_title(row) for row in found.rows]
         return found
+
+    async def _with_title(self, row: Row) -> Row:
+        """Reads a first message that is too large for the milestones."""
+        if row.title:
+            return row
+        if (title := self._titles.get(row.journal)) is None:
+            first = await self._store.entries(row.journal, 0, 1)
+            title = self._titles[row.journal] = await asyncio.to_thread(lambda: History(first).title)
+        return msgspec.structs.replace(row, title=title)
 
     async def _candidates(self, wanted: Filter, view: View) -> AsyncGenerator[list[ScannedTask]]:
         """Yields the tasks that the store finds, newest first. Each read is short, so none holds back the WAL."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import secrets
 import time
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -52,7 +53,7 @@ _TEMPLATES.filters |= {
 _TEMPLATES.globals |= {
     "link": _link, "advice": advice, "ACTIONS": ACTIONS, "VIEWS": VIEWS, "EXAMINED_MAX": EXAMINED_MAX,
     "VERSION": sidecar.__version__, "SUMMARY_TASKS": SUMMARY_TASKS,
-    "CALLS_PER_PAGE": 50, "MESSAGES_MAX": 100, "TEXT_MAX": 50_000,
+    "CALLS_PER_PAGE": 50, "MESSAGES_MAX": 100, "TEXT_MAX": 50_000, "nonce": secrets.token_hex,
 }  # fmt: skip
 
 

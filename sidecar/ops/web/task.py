@@ -14,6 +14,7 @@ from typing import NamedTuple, TypeVar
 import msgspec
 import orjson
 
+from bridge.a2a.protocol.extension import REVIEW
 from bridge.a2a.task.journal_fold import FOLDED, message_of, refold
 from bridge.calls.log import CallLog
 from bridge.calls.stored.ledger import CallLedger, step_of
@@ -45,7 +46,9 @@ from sidecar.ops.inspect import (
     resolve,
     stored_public_id,
 )
+from sidecar.ops.summary import Balance
 from sidecar.ops.verify import Verdict, fold_valid_prefix, verify
+from sidecar.ops.web.decisions import Decision, decisions_in
 from sidecar.ops.web.deps import ClusterAccess
 from sidecar.ops.web.index import Row
 
@@ -83,7 +86,12 @@ def _conversation_of(entries: Sequence[Entry]) -> tuple[list[Turn], str]:
             messages.append((body.get("event") or body).get("message"))
     task = refold(entries).task() or {}
     status = task.get("status", {})
-    messages += [*(task.get("history") or ()), status.get("message")]
+    # An agent's copy of a client's message may differ in form, such as in the order of its data's members.
+    sent = {message.get("messageId") for message in messages if message}
+    for message in filter(None, [*(task.get("history") or ()), status.get("message")]):
+        is_copy = message.get("role") != "ROLE_AGENT" and message.get("messageId") in sent
+        if not (is_copy or REVIEW in (message.get("metadata") or ())):
+            messages.append(message)
 
     def turn(holder: Json, id_name: str, role: str, separator: str) -> Turn:
         entry = first.get((id_name, holder.get(id_name, "")), entries[-1])
@@ -227,6 +235,22 @@ class TaskRecord:
     def protection(self) -> Protection | None:
         """What a re-run of the task would repeat."""
         return protection_of(self._handoff, self.entries, self.late_uses)
+
+    @property
+    def balance(self) -> list[tuple[str, str]]:
+        """The lines of ``show`` about the task's calls and kills. A damaged journal has none."""
+        if self.verdict.problems:
+            return []
+        balance = Balance(self._handoff, self.entries, self.history, self.calls.rows, self.protection)
+        return [*balance.lines(ITEMS_MAX)]
+
+    @cached_property
+    def decisions(self) -> list[Decision]:
+        """The last orders that operators have given about the task."""
+        found: list[Decision] = []
+        with suppress(*UNREADABLE):
+            found.extend(decisions_in(self.entries))
+        return found[-ITEMS_MAX:]
 
     @property
     def may_be_forked(self) -> bool:

@@ -165,6 +165,15 @@ class LocalAgent:
         self.interrupted = BoundedDict[str, int](REFUSED_RUNS_MAX)
         self._process: AgentProcess | None = None
         self._was_hooked = False
+        self._last_exit = float("-inf"), ""
+
+    def note_exit(self, words: str) -> None:
+        """Notes how its keeper has seen it end, such as "exited with status 3"."""
+        self._last_exit = self._env.clock.monotonic(), words
+
+    def exit_since(self, at_s: float) -> str:
+        """Returns the words for its exit after a monotonic time, or ""."""
+        return self._last_exit[1] if self._last_exit[0] >= at_s else ""
 
     @property
     def process(self) -> AgentProcess:

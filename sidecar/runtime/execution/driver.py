@@ -279,8 +279,10 @@ class RunDriver:
 
     async def _hold_calls(self) -> None:
         await self.agent.client.hold_calls()
-        if not isinstance(self._run.exit, ToOrphan):
+        if not isinstance(exit_ := self._run.exit, ToOrphan):
             await self.foresee_reviews()
+        elif exit_.reason == "agent_gone" and not (exit_.alive or exit_.fields):
+            self._endings.exit = await self.agent.exit_of_run()
         del self._waits[on.CallsHeld]
         self.feed(on.CallsHeld())
 

@@ -77,13 +77,14 @@ class RunFinisher:
 
     Attributes:
         foreseen: the further reviews whose questions the next ``review`` entry asks.
+        exit: how the agent has ended, for the next ``orphaned`` entry; or "".
     """
 
     def __init__(  # noqa: PLR0913
         self, env: Environment, lease: OwnLease, agent: LocalAgent, store: EntryReader, *, journal: OwnedJournal,
         viewer: ViewBuilder, redirect: Callable[[Handoff, Caller, str], Awaitable[Json]], backlog: Backlog,
     ) -> None:  # fmt: skip
-        self._backlog, self.foreseen = backlog, list[Json]()
+        self._backlog, self.foreseen, self.exit = backlog, list[Json](), ""
         self._env, self._lease, self._agent, self._store = env, lease, agent, store
         self._journal, self._viewer, self._redirect = journal, viewer, redirect
 
@@ -178,7 +179,8 @@ class RunFinisher:
 
     def _orphan(self, reason: str, fields: Json) -> None:
         unsent = {"unsent": True} if self._journal.bound_ahead else {}
-        self._write(Kind.ORPHANED, {"reason": reason, "by": self._lease.name, **unsent, **fields})
+        ended, self.exit = {"exit": self.exit} if self.exit else {}, ""
+        self._write(Kind.ORPHANED, {"reason": reason, "by": self._lease.name, **unsent, **fields, **ended})
         self._env.observer.count("orphaned", reason=reason)
         # With a supervised agent, the terminal gets the takeover's line instead.
         level = logging.INFO if self._env.is_supervised and reason == "agent_gone" else logging.WARNING

@@ -63,6 +63,7 @@ from sidecar.runtime.workspace.turns import TaskWorkspace
 
 log = logging.getLogger(__name__)
 
+EXIT_AWAITED_S, EXIT_POLL_S = 1.0, 0.01
 AGENT_POLL_S = 0.02
 CANCEL_GRACE_S = CANCEL_GRACE_MS / 1000
 _CALL_REFUSED = on.ReadFailed(on.ReadError.UNAVAILABLE, "a call of the run has failed while it had no owner")
@@ -248,6 +249,16 @@ class AgentOperations:
         """Returns the reviews that ``restore`` or the run after it would ask for. Raises the store's errors."""
         of_files = None if self._workspace is None else await self._workspace.foreseen_doubt()
         return await self.restorer.foreseen_reviews(self.relay, of_files)
+
+    async def exit_of_run(self) -> str:
+        """Returns how the process with the lost run has ended, or "". Its keeper reports that a moment later."""
+        now = self._env.clock.monotonic
+        until = now() + EXIT_AWAITED_S * self._env.is_supervised
+        while not (words := self._agent.exit_since(self._requested_at)) and now() < until:
+            if self._agent.link.ready and self._agent.process is not self._process:
+                break  # only a worker has ended
+            await asyncio.sleep(EXIT_POLL_S)
+        return words
 
     def _note_restored_turn(self) -> None:
         """The hook has now seen a message. Without that in the journal, the run would count as not observed."""

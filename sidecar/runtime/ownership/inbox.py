@@ -66,10 +66,10 @@ async def apply_order(owner: Owner, order: Json, inbox: Sequence[int] = ()) -> N
             await owner.abort(CANCELED, "Canceled by an operator.")
         case "fail":
             await owner.abort(FAILED, order["why"])
-            _consume(owner, inbox)
+            _note_order(owner, order, inbox)
         case "accept":
             await owner.accept_output()
-            _consume(owner, inbox)
+            _note_order(owner, order, inbox)
         case _:
             _consume(owner, inbox)
             await owner.hand_over("operator", {"order": by, "to": order["to"]})
@@ -96,6 +96,12 @@ def _clear_webhooks(handoff: Handoff) -> list[Draft]:
     """Returns the entry that removes the task's webhooks before an erase, stopping deliveries in flight."""
     outbox = handoff.push
     return [outbox.draft(handoff.tip.seq + 1, PushBody(forgotten=True))] if outbox is not None else []
+
+
+def _note_order(owner: Owner, order: Json, inbox: Sequence[int]) -> None:
+    """Journals the operator who has ended the task, since its terminal entry names nobody."""
+    body = answered.encode(answered.InboxItemConsumed("order")) | {"ordered": order["action"], "by": order["by"]}
+    owner.write([Draft(Kind.ANSWERED, write(body))], (), inbox)
 
 
 def _consume(owner: Owner, inbox: Sequence[int]) -> None:

@@ -5,13 +5,16 @@
 const main = document.querySelector("main");
 const indicator = document.getElementById("live");
 const RETRY_MS = 3000;
+const OVERDUE_MS = 5000;
 let source = null;
+let watchdog = 0;
 
 function patch(old, fresh) {
   if (old.nodeType !== Node.ELEMENT_NODE) {
     if (old.nodeValue !== fresh.nodeValue) old.nodeValue = fresh.nodeValue;
     return;
   }
+  if (old.nodeName === "DETAILS") fresh.open = old.open;
   for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
 
@@ -38,17 +41,28 @@ function show(state, text) {
   if (indicator.textContent !== text) indicator.textContent = text;
 }
 
+// A frozen server keeps its connections open, so only its silence shows it.
+function expectSign(inMs) {
+  clearTimeout(watchdog);
+  watchdog = setTimeout(() => show("off", "not current: the server does not answer"), inMs + OVERDUE_MS);
+}
+
 // A hidden tab gives up its stream: it would cost the sidecar time, and browsers allow only six per host.
 function connect() {
   source?.close();
   if (document.hidden) return;
+  expectSign(0);
   source = new EventSource(location.pathname + location.search);
   source.onmessage = ({ data }) => {
     patch(main, new DOMParser().parseFromString(JSON.parse(data), "text/html").querySelector("main"));
-    show("on", "live");
   };
-  source.addEventListener("trouble", ({ data }) => show("off", `not current: ${JSON.parse(data)}`));
+  source.addEventListener("sign", ({ data }) => {
+    const { trouble, next_ms: nextMs } = JSON.parse(data);
+    trouble ? show("off", `not current: ${trouble}`) : show("on", "live");
+    expectSign(nextMs);
+  });
   source.onerror = () => {
+    clearTimeout(watchdog);
     const refused = source.readyState === EventSource.CLOSED;
     show("off", refused ? "not current: reload the page" : "not current: reconnecting");
     if (refused) setTimeout(connect, RETRY_MS);
