@@ -10,7 +10,7 @@ from typing import Protocol
 
 from bridge.a2a.reconciliation.narration import Said
 from bridge.calls.identity.keys import Effect
-from bridge.calls.stored.ledger import CallPhase
+from bridge.calls.stored.ledger import UNKNOWN_ORIGIN, CallPhase, step_of
 from bridge.entries import parse_entry
 from bridge.forks.killed_runs import KilledJournal, Parsed
 from bridge.journal import CONTENT_BEGINS, TERMINAL, Kind
@@ -187,7 +187,11 @@ class Resumes:
         until = journal.handoff.tip.seq
         plan = await self._plan(journal, from_answer=from_answer)
         repeats = await self._review_of_repeats(journal, from_turn=from_turn)
-        return [review | {"until": until} for review in (*(plan.reviews if plan else ()), repeats) if review]
+        found = [review | {"until": until} for review in (*(plan.reviews if plan else ()), repeats) if review]
+        calls, dropped = journal.handoff.calls, {*map(step_of, plan.dropped if plan else ())}
+        if calls and (strays := [mark for step, mark in calls.unattributed.items() if step not in dropped]):
+            found.append({"reason": UNKNOWN_ORIGIN, "effects": strays})
+        return found
 
     async def effects(self, task: str) -> dict[str, int]:
         """Returns by key the position of the answer of each of a task's effects."""

@@ -166,7 +166,7 @@ class ResumePlanner(Protocol):
     async def conditions(self, journal: OwnedJournal, *, from_answer: bool, from_turn: bool) -> list[Json]:
         """Returns the reviews that ``plan`` and ``may_begin`` would ask for now, and journals nothing.
 
-        Each has ``until``, the position of the last entry that it covers.
+        A condition has ``until``, the position of the last entry that it covers.
         """
         ...
 

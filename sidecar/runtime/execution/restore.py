@@ -279,7 +279,7 @@ class ConversationRestorer:
         reviews = await self.splices.conditions(from_answer=opening.at_answer, from_turn=from_turn)
         if opening.doubt:  # its answer also covers the work outside the rounds, and a loss of earlier tasks
             doubts.apply(opening.doubt)
-            reviews = [review for review in reviews if review["cause"] != REPEATED]
+            reviews = [review for review in reviews if review.get("cause") != REPEATED]
         elif obstacle := await self._foreseen_loss():
             doubts.apply(shared_history.doubt_entry(obstacle, is_shared=False))
         doubts.apply(of_files or {})

@@ -133,6 +133,7 @@ async def test_the_task_page_tells_what_each_kill_has_cost(stage, desk, page):
     balance = page.locator("#balance")
     await expect(balance).to_contain_text("cost: 1 model call paid twice")
     await expect(balance.locator("dt").filter(has_text=re.compile(r"\d\d:\d\d:\d\d"))).to_have_count(2)
+    await expect(page.locator("#attempt-1 .lost")).to_have_text(re.compile(r"lost at \d\d:\d\d:\d\d"))
     await expect(page.locator("#spent")).to_contain_text("$0.0200")
     assert "$0.0200 spent" in await command(stage, "calls", task)
 

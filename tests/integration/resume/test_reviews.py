@@ -2,10 +2,13 @@
 
 import pytest
 
+from bridge.a2a.reconciliation.notices import WAITS_TEXT
 from bridge.advice import advice
 from sidecar.testing.processes import wait_for
 from tests.integration.local.conftest import SLOW_S
+from tests.integration.resume.conftest import said
 from tests.integration.resume.test_repeats import lines
+from tests.integration.support.stage import message
 from tests.matrix import matrix
 
 PAID, CHANGED, LOST = "unknown_effect", "diverged", "stored_session"
@@ -94,6 +97,22 @@ async def test_one_answer_covers_the_calls_that_differ_alike(shop):
     assert shop.payments == ["1", "2", "3", "4"]
 
 
+@pytest.mark.matrix
+async def test_an_answer_covers_no_call_that_differs_elsewhere_and_the_client_is_told_once(shop):
+    await shop.begin("no model")
+    seen = shop.stage.stream(shop.sidecar, "SendStreamingMessage", message("do\nfirst stamp:1 ship:2 wait:!"))
+    await shop.sidecar.noted("hold")
+    shop.kill()
+    for _ in ("stamp", "ship"):
+        await shop.in_review(seen.task_id)
+        assert said(await shop.stage.rpc(shop.sidecar, "GetTask", {"id": seen.task_id})) == WAITS_TEXT
+        assert await say_yes(shop, seen.task_id) == ([CHANGED], 0)
+    await seen.ended(SLOW_S)
+    assert (seen.said, shop.payments) == ([WAITS_TEXT, "done"], ["1", "2"])
+    assert WAITS_TEXT not in str(await shop.answer(seen.task_id))
+
+
+@pytest.mark.matrix
 async def test_parallel_calls_are_held_together_and_an_allowed_repeat_is_not_asked_about_again(shop):
     await shop.begin("parallel")
     task = await shop.open("do mail:ann&stamp:1&stamp:2&ship:3&wait:! pay:9")

@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
+from bridge.advice import described
 from bridge.errors import Unsettled
-from bridge.review import decisions, open_question, resolution, resolved_receipts
+from bridge.review import decisions, open_question, questions, resolution, resolved_receipts, together
 
 PAY = {"step": "pay", "phase": "intended", "key": "t/pay"}
 MAIL = {"step": "mail", "phase": "done", "result": 1}
@@ -57,3 +58,34 @@ CREATED = {"status": 201, "headers": [["location", "/17"]], "text": "<paid/>"}
 def test_a_whole_response_is_stored_where_the_last_release_does_not_look() -> None:
     said = resolution({"effects": [CALL]}, "ada", {}, set(), {"call-3": CREATED})
     assert (said["effects"], decisions(said)) == ([], [CALL | {"phase": "done", "response": CREATED}])
+
+
+def condition(cause, *places):
+    return described({"reason": "unrecorded", "cause": cause, "use": "used it", "places": [*places]})
+
+
+PAYMENT = {
+    "reason": "unknown_effect",
+    "effects": [{"step": "call-4", "call": "POST shop", "reason": "unknown_effect"}],
+}
+
+
+def test_a_condition_beside_an_effect_needs_a_yes_of_its_own():
+    review = together([PAYMENT, None, condition("cut", "db"), PAYMENT])
+    assert [mark["step"] for mark in review["effects"]] == ["call-4", "unrecorded-cut"]
+    for done in ({"call-4": 1}, {"call-4": 1, "unrecorded-cut": None}):
+        with pytest.raises(Unsettled, match="unrecorded-cut"):
+            resolution(review, "ada", done, set())
+    assert len(resolution(review, "ada", {"call-4": 1}, {"unrecorded-cut"})["effects"]) == 2
+
+
+def test_conditions_alone_are_accepted_by_the_order_to_go_on():
+    assert together([condition("cut", "db")]) == condition("cut", "db")
+    review = together([condition("cut", "db"), condition("memory", "db")])
+    assert [mark["phase"] for mark in resolution(review, "ada", {}, set())["effects"]] == ["not_done"] * 2
+
+
+@pytest.mark.parametrize(("places", "asked"), [(["db"], 1), (["db", "queue"], 2)])
+def test_an_allowed_repeat_is_asked_about_again_only_for_a_further_place(places, asked):
+    review = together([PAYMENT, condition("cut", *places)], earlier=condition("cut", "db"))
+    assert (len(review["effects"]), len(questions(review))) == (asked, 2)
