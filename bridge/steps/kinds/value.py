@@ -32,6 +32,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from bridge.advice import is_condition
 from bridge.calls.identity.keys import Call
 from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.ledger import SECRET_REUSED, SECRET_SHARED, CallPhase
@@ -172,13 +173,14 @@ class DrawnValues:
         self.shown.keep(own | {*filter(self.shown.was_shown, guarded)})
 
     def _apply_decisions(self, effects: Collection[Json]) -> None:
-        if any(each["phase"] != DONE for each in effects):  # the other call will be sent
-            self._withdraw_misused()
-        if any((each["step"], each["phase"]) == (SECRET_SHARED, DONE) for each in effects):
-            self.released.update(self._shared)
+        self._misused.update((process, key) for each in effects for process, key in each.get("secrets", ()))
         if any((each["step"], each["phase"]) == (SECRET_REUSED, DONE) for each in effects):
             self._no_nonces |= self._misused
             self._misused.clear()
+        if any(each["phase"] != DONE and not is_condition({}, each) for each in effects):  # a call will be sent
+            self._withdraw_misused()
+        if any((each["step"], each["phase"]) == (SECRET_SHARED, DONE) for each in effects):
+            self.released.update(self._shared)
         self._shared = []
 
     def _apply_step(self, body: Mapping[str, Any]) -> None:
@@ -272,6 +274,14 @@ class DrawnValues:
         }
         entries = [self.body(process, misused=[key]) for process, key in sorted(secrets - self._no_nonces)]
         return entries and [*entries, self.body("", refused=use, unchecked=True)]
+
+    def foreseen_review(self, use: str) -> Json | None:
+        """Returns the review that ``check_unrecorded`` would ask for. Its mark names the ``secrets``."""
+        if not (entries := self.check_unrecorded(use)):
+            return None
+        secrets = [[body["process"], *body["misused"]] for body in entries if "misused" in body]
+        mark = {"step": SECRET_REUSED, "call": use, "key": "", "reason": SECRET_REUSED, "unchecked": True}
+        return {"reason": SECRET_REUSED, "effects": [mark | {"secrets": secrets}]}
 
     def _is_in_place(self, name: Name) -> bool:
         if name in self._announced and not self.shown.was_shown(name):  # its output cannot be recognised

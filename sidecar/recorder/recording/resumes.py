@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from bridge.a2a.reconciliation.narration import Said
+from bridge.a2a.turns.repeats import unchecked_uses
 from bridge.calls.identity.keys import Effect
 from bridge.calls.stored.ledger import UNKNOWN_ORIGIN, CallPhase, step_of
 from bridge.entries import parse_entry
@@ -24,6 +25,7 @@ from bridge.resume.splices import Splice
 from bridge.resume.transcript import Reply, Transcript
 from bridge.run.transitions import DIVERGED_RUN
 from bridge.steps.history import History
+from bridge.steps.kinds.value import READ_KINDS, DrawnValues
 from sidecar.base.config.recording import ANSWER_BYTES_LIMIT
 from sidecar.base.errors import SecretUnreadable
 from sidecar.base.ports import EntryReader, KeyValue, Sealer
@@ -87,11 +89,11 @@ class Resumes:
             work.apply(position, kind, body)
         return loops, work
 
-    async def _entries(self, task: str) -> AsyncIterator[Parsed]:
+    async def _entries(self, task: str, kinds: Collection[Kind] = _READ) -> AsyncIterator[Parsed]:
         async for entry in entries_of(self._store, task):
             if entry.kind in TERMINAL:
                 yield entry.seq, entry.kind, {}
-            elif entry.kind in _READ and entry.body and not entry.body.startswith(CONTENT_BEGINS):
+            elif entry.kind in kinds and entry.body and not entry.body.startswith(CONTENT_BEGINS):
                 body = parse_entry(entry)
                 yield entry.seq, entry.kind, self._opened(body) if entry.kind is Kind.CALL else body
 
@@ -191,7 +193,22 @@ class Resumes:
         calls, dropped = journal.handoff.calls, {*map(step_of, plan.dropped if plan else ())}
         if calls and (strays := [mark for step, mark in calls.unattributed.items() if step not in dropped]):
             found.append({"reason": UNKNOWN_ORIGIN, "effects": strays})
-        return found
+        return [*found, *filter(None, [await self._review_of_secrets(journal, plan)])]
+
+    async def _review_of_secrets(self, journal: OwnedJournal, plan: Plan | None) -> Json | None:
+        calls, run = journal.handoff.calls, journal.handoff.attempts + 1
+        if not (
+            calls
+            and calls.has_values
+            and (uses := unchecked_uses(calls, self._env.config.record.rules().repeatable))
+        ):
+            return None
+        values = DrawnValues(run)
+        async for position, kind, body in self._entries(journal.task_id, READ_KINDS):
+            values.apply(position, kind, body)
+        if plan is not None:
+            values.apply(journal.handoff.tip.seq, Kind.CALL, plan._replace(reviews=()).entry(run))
+        return values.foreseen_review(" ".join(uses[0]))
 
     async def effects(self, task: str) -> dict[str, int]:
         """Returns by key the position of the answer of each of a task's effects."""

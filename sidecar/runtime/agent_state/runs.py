@@ -164,7 +164,7 @@ class ResumePlanner(Protocol):
         ...
 
     async def conditions(self, journal: OwnedJournal, *, from_answer: bool, from_turn: bool) -> list[Json]:
-        """Returns the reviews that ``plan`` and ``may_begin`` would ask for now, and journals nothing.
+        """Returns the reviews that the checks before a re-run would ask for now, and journals nothing.
 
         A condition has ``until``, the position of the last entry that it covers.
         """

@@ -5,6 +5,7 @@ from subprocess import Popen
 
 import pytest
 
+from bridge.a2a.reconciliation.notices import WAITS_TEXT
 from tests.integration.conversations.conftest import AGENTS, notices, said
 from tests.integration.support import commands
 from tests.integration.support.stage import message, wait_for
@@ -42,7 +43,7 @@ async def test_the_history_comes_back_in_its_order_and_no_call_is_repeated(talk)
     assert said(await talk.say(turn(talk, "new"), context="d")) == "new"
     seen = talk.stage.send(talk.sidecar, turn(talk, "five"), contextId="b")
     assert "already served other tasks" in await accepted_without_history(talk, seen)
-    assert (seen.said, talk.heard()) == (["new five"], ["new", "five"])
+    assert (seen.said, talk.heard()) == ([WAITS_TEXT, "new five"], ["new", "five"])
     await talk.stage.verify()
 
 

@@ -8,6 +8,7 @@ import fcntl
 import json
 import os
 import queue
+import secrets
 import socket
 import sqlite3
 import subprocess
@@ -177,6 +178,8 @@ def use(context, tool, what):  # noqa: C901
         sql("INSERT INTO orders VALUES (?, ?)", str(uuid.uuid4()), what)
     elif tool in ("pay", "stamp"):
         post(SETTINGS["shop"], {"what": what, "id": str(uuid.uuid4())} | {"pid": os.getpid() * (tool == "stamp")})
+    elif tool == "token":
+        post(SETTINGS["shop"], {"what": what, "token": secrets.token_hex(16)})
     elif tool == "ship":
         post(SETTINGS["shop"] + "/parcels", {"what": what, "worker": os.getpid()})
     elif tool == "settle":

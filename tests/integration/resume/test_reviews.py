@@ -78,6 +78,16 @@ async def test_a_question_that_the_next_run_would_raise_is_asked_at_once(shop, t
     assert shop.payments == ["slow", "9"]
 
 
+@pytest.mark.matrix
+async def test_a_token_that_an_operator_has_allowed_beside_other_questions_is_replayed(shop):
+    await shop.begin("no model")
+    task = await shop.open("do\nfirst mail:ann token:1 pay:slow pay:9")
+    await kill_host(shop, task, paid=2, in_flight=1)
+    assert await say_yes(shop, task) == ([PAID, "repeat", "secret_reused"], 0)
+    await ends(shop, task, runs=2)
+    assert shop.payments == ["1", "slow", "9"]
+
+
 async def test_answers_outlast_a_second_kill(shop):
     await shop.begin()
     task = await shop.open("do mail:ann&add:cup write:it&pay:slow1 pay:slow2 pay:9")
