@@ -18,10 +18,12 @@ import orjson
 
 from bridge.errors import NotCanonical
 from bridge.incremental import Array, Item, digest_of
-from bridge.jsontext import STORED_DEPTH_MAX, levels
+from bridge.jsontext import STORED_DEPTH_MAX, exact_copy, levels
 
 _PLAIN_TYPES = frozenset({dict, list, str, int, bool, type(None)})
 _LONG_ARRAY = 8
+_LONG_TEXT = 1 << 14
+"""A shorter text is written here faster than its value is checked for orjson."""
 _FAST_LEVELS = 4
 
 
@@ -34,6 +36,9 @@ def canonical(value: Any) -> bytes:
     Raises:
         NotCanonical: NaN, infinity, a lone surrogate, a non-string key, an unsupported type, or nesting too deep.
     """
+    if len(text := _written_by_orjson(value)) > _LONG_TEXT and _is_plain([value], STORED_DEPTH_MAX):
+        return exact_copy(text)
+    del text  # it may be large
     parts: list[str] = []
     try:
         _write(value, parts, STORED_DEPTH_MAX)
@@ -63,7 +68,7 @@ def _encoded(items: list[Item]) -> list[bytes]:
     values = [each.value for each in new]
     texts = canonical_items(values) if len(new) >= _LONG_ARRAY else map(canonical, values)
     for item, text in zip(new, texts, strict=True):
-        item.canonical = bytes(memoryview(text))  # orjson's buffer is far larger than its text
+        item.canonical = exact_copy(text)
     return [each.canonical for each in items]
 
 
@@ -82,7 +87,7 @@ def _written_by_orjson(value: object) -> bytes:
 
 
 def _is_plain(value: object, depth: int) -> bool:
-    """Whether orjson can write an array: it has no floats, only ASCII keys and at most ``depth`` inner levels."""
+    """Whether orjson can write a value: it has no floats, only ASCII keys and at most ``depth`` inner levels."""
     with suppress(TypeError):  # a key that is not a string
         return all(
             level <= depth and types <= _PLAIN_TYPES and "".join(chain.from_iterable(objects)).isascii()

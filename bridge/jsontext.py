@@ -46,6 +46,8 @@ _LONG_RUN = b"0" * 19
 _DOUBLE_DIGITS = 17
 _MAPPED_BYTES = 1 << 20
 _COUNTED_BYTES = 1 << 16
+_VALUE_MARKS = b',[{"'
+_NOT_VALUE_MARKS = bytes(set(range(256)) - set(_VALUE_MARKS))
 _TOO_LONG = (b"0" * 20, b"-" + _LONG_RUN, b"0" * (_DOUBLE_DIGITS + 1) + b"e")
 # Matches 18 digits around a decimal point, ignoring leading zeros. Starting at the point makes the search fast.
 _LONG_DECIMAL = re.compile(
@@ -113,12 +115,12 @@ def write(value: Any) -> bytes:
         MalformedJson: a type, key or string that JSON cannot carry.
     """
     try:
-        return _exact_copy(orjson.dumps(value, _as_it_came))
+        return exact_copy(orjson.dumps(value, _as_it_came))
     except TypeError as error:
         if "64-bit" not in str(error):
             raise MalformedJson(str(error)) from None
     try:
-        return _exact_copy(orjson.dumps(_spelled_out(value), _as_it_came))
+        return exact_copy(orjson.dumps(_spelled_out(value), _as_it_came))
     except (TypeError, ValueError, RecursionError) as error:
         raise MalformedJson(str(error)) from None
 
@@ -130,7 +132,7 @@ def write_checked(value: Any) -> bytes:
         MalformedJson: NaN, infinity, a non-string key, a lone surrogate, nesting too deep, or an unsupported type.
     """
     try:
-        text = _exact_copy(orjson.dumps(value, _as_it_came, option=_AS_IT_IS))
+        text = exact_copy(orjson.dumps(value, _as_it_came, option=_AS_IT_IS))
     except TypeError as error:
         if "64-bit" not in str(error):
             raise MalformedJson(str(error)) from None
@@ -159,6 +161,13 @@ def without_members(value: Json, *names: str) -> Json:
     return {name: each for name, each in value.items() if name not in names}
 
 
+def value_marks(text: bytes | bytearray) -> bytes:
+    """Returns a text's commas, quotes and opening brackets. It skips long stretches without any."""
+    windows = (text[at : at + _COUNTED_BYTES] for at in range(0, len(text), _COUNTED_BYTES))
+    marked = (window for window in windows if any(mark in window for mark in _VALUE_MARKS))
+    return b"".join(window.translate(None, _NOT_VALUE_MARKS) for window in marked)
+
+
 def _as_it_came(value: Any) -> orjson.Fragment:
     if type(value) is not LongDecimal:
         raise TypeError
@@ -179,7 +188,7 @@ def _spelled_out(value: Any) -> Any:
 _strictly = json.JSONEncoder(allow_nan=False).encode
 
 
-def _exact_copy(text: bytes) -> bytes:
+def exact_copy(text: bytes) -> bytes:
     """Copies the text into an exactly sized buffer; orjson's is at least 4 KB and up to eight times too large.
 
     This matters because thousands of journals, views and responses stay in memory. The unused pages of a large
@@ -210,7 +219,8 @@ def _count_values(text: bytes) -> tuple[int, int]:
     """Counts arrays, objects and strings, and values; may overcount while both stay within their limits."""
     if len(text) <= PIECES_MAX:
         return 0, 0
-    pieces, values = text.count(b"[") + text.count(b"{") + text.count(b'"') // 2, text.count(b",")
+    marks = value_marks(text)
+    pieces, values = marks.count(b"[") + marks.count(b"{") + marks.count(b'"') // 2, marks.count(b",")
     if pieces <= PIECES_MAX and values <= VALUES_MAX:
         return pieces, values
     bare = text.replace(b"\\\\", b"").replace(b'\\"', b"")  # strings may contain any brackets and quotes

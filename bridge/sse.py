@@ -42,7 +42,7 @@ class Frame:
         """The event's data, with its lines joined by LF. It is empty if the frame has none."""
         lines = self.lines
         if len(lines) == 2 and lines[1] in _BLANK_LINES and lines[0][:6] == b"data: ":  # the usual event
-            return lines[0][6:].rstrip(b"\r\n")
+            return lines[0][6 : -2 if lines[0].endswith(b"\r\n") else -1]
         return b"\n".join(value for name, value in map(field, lines) if name == b"data")
 
     @property

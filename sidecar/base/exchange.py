@@ -177,7 +177,7 @@ class ResponseTap:
                 break
             self._held.popleft()
             is_numbered = at and self._head.is_sse and not self.has_event_ids
-            raw = b"id: %d\n%b" % (at, frame.raw) if is_numbered else frame.raw
+            raw = b"".join((b"id: %d\n" % at, *frame.lines)) if is_numbered else frame.raw
             if events or not self._head.is_framed:
                 self._released_to = max(self._released_to, at or tip)
             self._queue(self._released_to, raw)

@@ -12,6 +12,7 @@ them. Clients' requests are checked strictly, by ``shapes``.
 from __future__ import annotations
 
 import re
+import string
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -89,7 +90,8 @@ _CHUNK_TYPES: dict[str, type] = {
     "lastChunk": bool,
 }
 _ARTIFACT_TYPES: dict[str, type] = {"artifactId": str, "name": str, "parts": list}
-_BASE64 = re.compile(r"([A-Za-z0-9+/_-]*+)={0,2}")
+_BASE64_DIGITS = f"{string.ascii_letters}{string.digits}+/_-".encode()
+_CHECKED_AT_ONCE = 1 << 16
 _DATA_URL = re.compile(r"\Adata:[^,]{0,200};base64,")
 _NOT_LETTERS = re.compile(r"[^a-z]")
 _WRAPPED = "data_part_compat"
@@ -404,8 +406,11 @@ def _content(name: str, value: Any) -> Json:
 
 
 def _is_base64(text: str) -> bool:
-    found = _BASE64.fullmatch(text)
-    return found is not None and found.end(1) % 4 != 1
+    end = len(text) - text.endswith("=") - text.endswith("==")
+    windows = (text[at : min(end, at + _CHECKED_AT_ONCE)] for at in range(0, end, _CHECKED_AT_ONCE))
+    if end % 4 == 1 or not text.isascii():
+        return False
+    return not any(window.encode().translate(None, _BASE64_DIGITS) for window in windows)
 
 
 def _no_op(*_: Any) -> None:

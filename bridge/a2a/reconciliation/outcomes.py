@@ -146,7 +146,7 @@ def drafts(outcomes: Iterable[Outcome]) -> list[Draft]:
 def _event_body(shown: Show) -> bytes:
     final = final_of(shown.event)
     if final is None and shown.agent is None and shown.replaces is None and shown.stored is None:
-        return b'{"event":' + write(shown.event) + b"}"
+        return b"".join((b'{"event":', write(shown.event), b"}"))
     return _body(
         without_final(shown.event), final=final, agent=shown.agent, replaces=shown.replaces, stored=shown.stored
     )

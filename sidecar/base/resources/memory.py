@@ -20,6 +20,7 @@ from pathlib import Path
 from time import monotonic
 from typing import Self, TypeVar
 
+from bridge.jsontext import value_marks
 from sidecar.base.errors import Overloaded
 from sidecar.base.responses import AgentResponse
 from sidecar.base.util import host
@@ -47,7 +48,6 @@ PROCESS_BYTES = 96 * MIB
 """The private memory that the interpreter, its libraries and small caches take besides the budget."""
 BUDGET_MIN = 32 * MIB
 
-_NOT_VALUE_MARKS = bytes(set(range(256)) - set(b',[{"'))
 _UNICODE_ESCAPE = re.compile(rb"\\u")  # three times as fast as ``in``
 
 
@@ -55,10 +55,10 @@ def json_cost(text: bytes | bytearray, copies: int) -> int:
     """Estimates the peak memory for processing a JSON text, including what its values take once parsed."""
     if len(text) * copies * VALUE_BYTES <= FREE_BYTES:
         return len(text) * copies
-    marks = text.translate(None, _NOT_VALUE_MARKS)
+    marks = value_marks(text)
     values = len(marks) - (marks.count(b'"') + 1) // 2  # a string has two quotes
     # One wide character makes Python store its whole string at two or four bytes a character.
-    is_narrow = text.isascii() and _UNICODE_ESCAPE.search(text) is None
+    is_narrow = text.isascii() and not (b"\\" in text and _UNICODE_ESCAPE.search(text))
     width = 1 if is_narrow else 4 if b"\xf0" in text or b"\\ud8" in text else 2
     return copies * (len(text) + values * VALUE_BYTES // 2) + (width - 1) * len(text) * copies // 3
 
