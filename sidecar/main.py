@@ -19,6 +19,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
+from typing import TYPE_CHECKING
 from urllib.parse import urldefrag, urlsplit
 
 import uvloop
@@ -46,9 +47,7 @@ from sidecar.base.telemetry.metrics import Metrics
 from sidecar.base.telemetry.tracing import tracing_of
 from sidecar.base.util import background
 from sidecar.base.util.host import disable_grpc_fork_handlers, trim_allocator, tune_allocator
-from sidecar.cluster import encryption
-from sidecar.cluster.node import Cluster, open_store_and_session
-from sidecar.cluster.workers import ClusterWorkStore
+from sidecar.cluster.opening import open_store_and_session
 from sidecar.host.agent_side import sockets
 from sidecar.host.agent_side.client import AgentSideClient
 from sidecar.host.agent_side.listeners import runs_as_this_user
@@ -136,6 +135,9 @@ from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.runtime.workspace.relaunch import restore_before_launch
 from sidecar.store.backends import backend_for, disk_watch, postgres_backend
 from sidecar.worker.api.http import WorkerApi
+
+if TYPE_CHECKING:
+    from sidecar.cluster.node import Cluster
 
 log = logging.getLogger(__name__)
 
@@ -269,9 +271,12 @@ class Sidecar:
                 self.metrics.watch(*gauge)
         # An order does not wait for open responses: they need no agent, and the signal's drain waits for them.
         self.drain_order = DrainOrder(partial(self.drainer.drain, lambda: 0))
-        self.worker_api = WorkerApi(
-            ClusterWorkStore(self.lease, self.peers, cluster) if cluster else config.store.url
-        )
+        if cluster is None:
+            self.worker_api = WorkerApi(config.store.url)
+        else:
+            from sidecar.cluster.workers import ClusterWorkStore  # noqa: PLC0415
+
+            self.worker_api = WorkerApi(ClusterWorkStore(self.lease, self.peers, cluster))
         self.jobs = BackgroundTasks()
         store.on_change(self._store_changed)
         store.sessions.on_death(self.sweep_requested.set)
@@ -623,6 +628,8 @@ def _key_ring(config: Config, session: str) -> KeyRing:
 async def _prepare_encryption(config: Config) -> None:
     content_keys.use_file(config.secret_key_file)
     if config.encrypt_content:
+        from sidecar.cluster import encryption  # noqa: PLC0415
+
         if await encryption.turn_on(config):
             log.warning("the store is encrypted from now on; %s", encryption.KEEP_THE_KEY)
         if backend_for(config.store.url).encryption(config.store.url) is Encryption.PARTIAL:

@@ -13,7 +13,6 @@ from bridge.consensus.placement import MEMBERS, MemberList, member_list
 from bridge.consensus.voterset import Voters
 from bridge.errors import BridgeError
 from bridge.journal import Entry
-from sidecar.base.config import Config
 from sidecar.base.config.options import authority
 from sidecar.base.errors import PeerUnavailable
 from sidecar.base.records import SessionRow
@@ -303,13 +302,6 @@ class GuestLinks:
 
 # -----------------------------------------------------------------------------------------------------------------
 # The role and the peer URL that a sidecar advertises. A wildcard listen address is never advertised.
-
-
-def role_of(config: Config) -> str:
-    """Returns the sidecar's role: "gateway", "standby" or "sidecar"."""
-    if config.gateway:
-        return "gateway"
-    return "standby" if config.join else "sidecar"
 
 
 def url_of(listener: socket.socket, seen_as: str = "", scheme: str = "http") -> str:

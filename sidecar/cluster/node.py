@@ -12,12 +12,12 @@ from bridge.consensus.placement import MEMBERS, VOTERS_PER_HANDOFF
 from bridge.consensus.voterset import Voters, all_voters
 from bridge.journal import Entry
 from sidecar.base.config import Config, peer_secrets
-from sidecar.base.errors import ConfigError, PeerUnavailable, SidecarError
+from sidecar.base.errors import PeerUnavailable, SidecarError
 from sidecar.base.ports import Clock, Observer, RemoteVoter, Store
 from sidecar.base.records import Session
 from sidecar.base.util.background import cancel_all, wait_for_event
 from sidecar.cluster.cards import GroupCards
-from sidecar.cluster.connections import ID_SHOWN, GuestLinks, PeerConnections, role_of, url_of
+from sidecar.cluster.connections import ID_SHOWN, GuestLinks, PeerConnections, url_of
 from sidecar.cluster.erasure import ERASE, ErasurePropagator
 from sidecar.cluster.forwarding import InboxForwarder
 from sidecar.cluster.gossip import GossipAdapter, GossipDeps
@@ -56,10 +56,7 @@ from sidecar.cluster.store import ClusterStore, MemberReads, NonVoterReads, Pair
 from sidecar.cluster.transport.channel import Identity
 from sidecar.cluster.transport.handshake import HandshakeConfig, Incarnations, Peer
 from sidecar.cluster.transport.tls import PeerTls
-from sidecar.runtime.concurrency import read_with_retry
 from sidecar.runtime.requirements import GroupRequirement
-from sidecar.store.backends import backend_for
-from sidecar.store.sqlite.database import restore_hint
 from sidecar.store.sqlite.store import SqliteStore
 
 log = logging.getLogger(__name__)
@@ -343,7 +340,7 @@ class Cluster:
 
     def _handshake_config(self) -> HandshakeConfig:
         config, session = self._config, self.session
-        role, voter, cluster = role_of(config) if config.join else "voter", self.peers.voter, self.members.cluster
+        role, voter, cluster = config.role if config.join else "voter", self.peers.voter, self.members.cluster
         identity_fields = config.name, session.session, session.boot, role, voter, cluster
         identity = Identity(*identity_fields, self._url(), self.members.list.lost, self.store.local.is_encrypted)
         return HandshakeConfig(
@@ -482,30 +479,16 @@ class NonVoterNode(Cluster):
 # Opening of a sidecar's store and session: standalone, as a cluster member, in a pair, or as a non-voter.
 
 
-async def open_store_and_session(
-    config: Config, observer: Observer, clock: Clock, listener: socket.socket | None
-) -> tuple[Store, Session, Cluster | None]:
-    """Opens the configured store and returns it with a new session and the cluster node (None if standalone).
+async def open_member(
+    config: Config, observer: Observer, clock: Clock, listener: socket.socket
+) -> tuple[Store, Session, Cluster]:
+    """Opens the store of a sidecar that has peers, and returns it with a new session and the cluster node.
 
     Raises:
-        StoreError: the store cannot be opened or, in a cluster, another process is using it.
-        ConfigError: the store belongs to a cluster, but no peers are configured.
+        StoreError: the store cannot be opened, or another process is using it.
     """
-    ttl_ms, margin_ms, role = config.lease.ttl_ms, config.lease.margin_ms, role_of(config)
-    if listener is None:
-        store = await backend_for(config.store.url).open(config.store.url, ttl_ms=ttl_ms, margin_ms=margin_ms)
-        if (
-            isinstance(store, SqliteStore)
-            and await read_with_retry(lambda: store.handoff_row(MEMBERS)) is not None
-        ):
-            await store.close()
-            raise ConfigError(
-                f"{store.path} is one replica of a cluster, and cannot be used without its peers",
-                f"start the sidecar with that cluster's --peers; {restore_hint(store.path)}",
-            )
-        session = await store.sessions.register(config.name, group=config.group, role=role, url=config.public_url)
-        return store, session, None
+    ttl_ms, margin_ms = config.lease.ttl_ms, config.lease.margin_ms
     # A voter among several is always a SQLite file: the cluster replicates it.
     own = ClusterStore(await SqliteStore.open(config.store.url, ttl_ms=ttl_ms, margin_ms=margin_ms, alone=False))
     cluster = (NonVoterNode if config.join else Cluster)(config, own, observer, clock, listener)
-    return own, await cluster.start_session(role), cluster
+    return own, await cluster.start_session(config.role), cluster

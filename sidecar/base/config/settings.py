@@ -214,6 +214,13 @@ class Config:
         return Path(self.attach).expanduser().absolute()
 
     @property
+    def role(self) -> str:
+        """The sidecar's role: "gateway", "standby" or "sidecar"."""
+        if self.gateway:
+            return "gateway"
+        return "standby" if self.join else "sidecar"
+
+    @property
     def has_keeper(self) -> bool:
         """Whether the agent is to run below a keeper, so that all of its work is recorded."""
         return bool(self.command) or self.attaches

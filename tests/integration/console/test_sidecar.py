@@ -162,7 +162,8 @@ async def test_an_operator_follows_a_kill_resolves_the_review_and_cancels_a_stuc
     assert not [line for line in standby.lines() if "Traceback" in line]
 
 
-def test_a_sidecar_starts_without_importing_the_console():
-    code = "import sys, sidecar.main; print([m for m in sys.modules if 'jinja' in m or '.ops.web.' in m])"
+def test_a_sidecar_starts_without_importing_the_console_or_the_cluster():
+    is_unwanted = "'jinja' in m or '.ops.web.' in m or '.cluster.rpc' in m"
+    code = f"import sys, sidecar.main; print([m for m in sys.modules if {is_unwanted}])"
     imported = subprocess.check_output([sys.executable, "-c", code], text=True)
     assert imported == "['sidecar.ops.web.deps', 'sidecar.ops.web.mount']\n"
