@@ -43,7 +43,10 @@ Uses = Mapping[tuple[str, str], bool]
 
 def _names(text: str, id_: str) -> bool:
     """Returns whether an id occurs in a text, and not just as a part of a word."""
-    return bool(id_ and id_ in text and re.search(rf"(?:(?<![^\W_])|(?<=\\[nt])){re.escape(id_)}(?![^\W_])", text))
+    name = re.escape(id_)  # it comes first, because a pattern that begins with a look-behind is tried everywhere
+    return bool(
+        id_ and id_ in text and re.search(rf"{name}(?![^\W_])(?:(?<![^\W_]{name})|(?<=\\[nt]{name}))", text)
+    )
 
 
 def unrecorded_uses(calls: CallLedger | None, repeatable: Sequence[str], *, is_hooked: bool) -> Uses:

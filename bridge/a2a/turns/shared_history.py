@@ -57,9 +57,15 @@ def _longest_text(message: Json) -> str:
 
 
 def _count(value: object, text: str) -> int:
-    if isinstance(value, dict | list):
-        return sum(_count(each, text) for each in (value.values() if isinstance(value, dict) else value))
-    return value.count(text) if isinstance(value, str) else 0
+    count, values = 0, [value]
+    for item in values:  # the list grows by the members of each container
+        if isinstance(item, str):
+            count += item.count(text)
+        elif isinstance(item, dict):
+            values += item.values()
+        elif isinstance(item, list):
+            values += item
+    return count
 
 
 @dataclass(slots=True)

@@ -20,7 +20,7 @@ from bridge.calls.stored.passages import is_passage, set_apart
 from bridge.calls.stored.requests import StoredRequest, StoredRequests
 from bridge.calls.stored.storage import PRIVATE
 from bridge.entries import PushBody, parse_entry
-from bridge.journal import CONTENT_BEGINS, Kind, is_bulk
+from bridge.journal import CONTENT_BEGINS, Entry, Kind, is_bulk
 from bridge.jsontext import write
 from bridge.lifecycle.push import Outbox
 from bridge.lifecycle.states import TRANSITIONS
@@ -301,7 +301,7 @@ class CallJournal:
                     StoredRequests(),
                 )
                 await self.committed()
-                async for entry in entries_of(self.store, run.task):
+                async for entry in self.entries():
                     # A rehearsal stores no request, and so needs no passage.
                     is_needed = not is_bulk(entry) or (run.journal is not None and is_passage(entry))
                     if entry.kind in READ_KINDS and entry.body is not None and is_needed:
@@ -313,10 +313,19 @@ class CallJournal:
                 run.history = history
         return run.history
 
+    async def entries(self) -> AsyncIterator[Entry]:
+        """Yields the task's committed entries."""
+        if known := self.run.rehearsal.entries:
+            for entry in known:
+                yield entry
+        else:
+            async for entry in entries_of(self.store, self.run.task):
+                yield entry
+
     async def calls(self, *phases: str) -> AsyncIterator[tuple[int, Json]]:
         """Yields the position and body of each committed ``call`` entry, or of those of some phases."""
         starts = tuple(f'{{"phase":"{each}"'.encode() for each in phases) or b""
-        async for entry in entries_of(self.store, self.run.task):
+        async for entry in self.entries():
             if entry.kind is Kind.CALL and entry.body is not None and entry.body.startswith(starts):
                 yield entry.seq, self.opened(parse_entry(entry))
 
@@ -327,7 +336,7 @@ class CallJournal:
             StoreError: the journal cannot be read.
         """
         requests = StoredRequests()
-        async for entry in entries_of(self.store, self.run.task):
+        async for entry in self.entries():
             if entry.kind is Kind.CALL and entry.body and not entry.body.startswith(CONTENT_BEGINS):
                 requests.apply(entry.seq, parse_entry(entry))
         return requests

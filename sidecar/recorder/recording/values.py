@@ -16,7 +16,6 @@ from sidecar.base.records import Json
 from sidecar.base.util.background import wait_for_event
 from sidecar.recorder.recording.journal import CallJournal
 from sidecar.runtime.agent_state.runs import HALT_S, POLL_S
-from sidecar.runtime.journals.journal import entries_of
 
 log = logging.getLogger(__name__)
 
@@ -169,7 +168,7 @@ class ValueJournal:
 
     async def _entries(self, *, has_secrets: bool) -> AsyncIterator[tuple[int, Kind, Json]]:
         """Yields the entries that ``DrawnValues`` reads, without the members of calls that it does not need."""
-        async for entry in entries_of(self._journal.store, self._run.task):
+        async for entry in self._journal.entries():
             if entry.kind in READ_KINDS and entry.body and not is_bulk(entry):
                 body = {} if entry.kind is Kind.EVENT and not has_secrets else parse_entry(entry)
                 has_secrets |= "secret" in body

@@ -26,6 +26,7 @@ from bridge.calls.services.apis import MODELS
 from bridge.calls.spend import Spend
 from bridge.calls.stored.requests import RequestWriter
 from bridge.forks.retries import RETRY
+from bridge.journal import Entry
 from bridge.jsontext import object_at
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
@@ -448,6 +449,7 @@ class RehearsalState:
     """The inputs and the result of a run that repeats an earlier turn.
 
     Attributes:
+        entries: the task's journal while it is played, if it is small. Several readers need it in turn.
         on_replay: gives the run the files that belong to a recording.
         left: the entries in which the next task has noted this turn's draws.
         gets_secrets: the run is given the secrets that its task has drawn.
@@ -458,6 +460,7 @@ class RehearsalState:
         missed, miss: a call without a recording was refused, and the description of the first such call.
     """
 
+    entries: Sequence[Entry] = ()
     on_replay: Callable[[int], Awaitable[None]] | None = None
     left: Sequence[Json] = ()
     gets_secrets: bool = False

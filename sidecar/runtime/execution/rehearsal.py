@@ -101,6 +101,7 @@ class Rehearsal:
                 run.rehearsal.is_played = not (failure or run.rehearsal.miss) and self._env.is_supervised
             finally:  # also if the new run is no longer wanted
                 missed.cancel()
+                run.rehearsal.entries = ()
                 if playing.cancel():
                     await self._cancel(run, ids.agent_task)
         if run.history is not None and run.history.sessions and not self._is_fork:

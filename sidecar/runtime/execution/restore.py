@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, aclosing, nullcontext
 from functools import partial
 from typing import NamedTuple, Protocol
 from uuid import uuid4
@@ -26,6 +26,7 @@ from bridge.a2a.turns.resume import as_opening
 from bridge.a2a.turns.shared_history import Sample, Served
 from bridge.calls.stored.ledger import CallLedger
 from bridge.forks.retries import RETRY
+from bridge.journal import Entry
 from bridge.jsontext import write
 from bridge.lifecycle.states import State
 from bridge.protection import LATE_TASK_KEY
@@ -36,6 +37,7 @@ from bridge.step_kinds import database_of
 from sidecar.base.errors import AgentUnavailable, StoreError, WorkspaceError
 from sidecar.base.ports import KeyValue, TaskCatalog
 from sidecar.base.records import Caller, Json, TaskView
+from sidecar.base.util.background import begin, cancel_and_wait
 from sidecar.base.util.command_line import visible
 from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
 from sidecar.runtime.agent_state.lookups import (
@@ -62,6 +64,7 @@ from sidecar.runtime.workspace.rewind import Rewind
 log = logging.getLogger(__name__)
 
 _EXPLAINED_MAX = 4000
+_KEPT_BYTES_MAX = 2 << 20
 _Replaying = Callable[[Sequence[str], bool], AbstractAsyncContextManager[Rewind | None]]
 _ONLY_THE_ANSWER = "an operator has had the agent sent only the answer to its question"
 _NOT_REPLAYED = "the task's earlier turns cannot be replayed"
@@ -106,6 +109,14 @@ class _Conversation(NamedTuple):
     def lasts(self) -> bool:
         """Whether the agent's framework keeps it in a store that outlives the process."""
         return any(each.calls.has_lasting_session for each in (*self.tasks, *self.later))
+
+
+class _Script(NamedTuple):
+    """A task as it is read for a rehearsal. ``entries`` is empty if its journal is too large to keep."""
+
+    task: TaskRecord
+    turns: TaskTurns
+    entries: Sequence[Entry]
 
 
 class _Replayed(NamedTuple):
@@ -531,26 +542,50 @@ class ConversationRestorer:
         played, process, previous = 0, self._agent.process, ""
         if not self._has_read_own:  # for the draws that it has noted
             await self._record(self._journal.task_id, "")
-        for task in tasks:
-            turns = await self._turns(task.task_id)
-            ids.others |= {
-                each: process.rehearsed[each][0] for each in task.references if each in process.rehearsed
-            }
-            if process.id and process is not self._agent.process:
-                raise AgentUnavailable("it has been restarted")
-            prepare = partial(self._prepare_rehearsal, ids.public_context, previous, is_first=task is first)
-            failure = await self._give_files(task)
-            if failure := failure or await rehearsal.play(turns, ids, prepare, task.opened_context):
-                return played, f"task {task.public}: {failure}"
-            process.history.served.add(task.task_id)
-            if process.id and not self._journal.handoff.has_own_context:
-                agent_task = self._agent.run_ids[turns.public] = ids.others.get(turns.public, "")
-                process.rehearsed[task.task_id] = process.rehearsed[turns.public] = agent_task, ids.agent_context
-            played, previous = played + len(turns.turns), task.task_id
+        async with aclosing(self._read_ahead(tasks)) as scripts:
+            async for task, turns, entries in scripts:
+                ids.others |= {
+                    each: process.rehearsed[each][0] for each in task.references if each in process.rehearsed
+                }
+                if process.id and process is not self._agent.process:
+                    raise AgentUnavailable("it has been restarted")
+                prepare = partial(
+                    self._prepare_rehearsal, ids.public_context, previous, entries, is_first=task is first
+                )
+                failure = await self._give_files(task)
+                if failure := failure or await rehearsal.play(turns, ids, prepare, task.opened_context):
+                    return played, f"task {task.public}: {failure}"
+                process.history.served.add(task.task_id)
+                if process.id and not self._journal.handoff.has_own_context:
+                    agent_task = self._agent.run_ids[turns.public] = ids.others.get(turns.public, "")
+                    process.rehearsed[task.task_id] = process.rehearsed[turns.public] = (
+                        agent_task,
+                        ids.agent_context,
+                    )
+                played, previous = played + len(turns.turns), task.task_id
         if self._runs.outputs is not None:
             conversation = conversation_of(self._journal.handoff, ids.public_context)
             self._runs.outputs.note_restored([each.task_id for each in tasks], conversation)
         return played, ""
+
+    async def _read_ahead(self, tasks: Sequence[TaskRecord]) -> AsyncGenerator[_Script]:
+        """Yields each task's script, and reads the next one while the agent works."""
+
+        async def read(task: TaskRecord) -> _Script:
+            script = await self._script(task)
+            if self._runs.resumes is not None and script.entries and task.calls.has_calls:
+                await self._runs.resumes.has_loops(task.task_id)  # it keeps them for the first model call
+            return script
+
+        readings = (begin(read(task)) for task in tasks)
+        reading = next(readings, None)
+        try:
+            while reading is not None:
+                script = await reading
+                reading = next(readings, None)
+                yield script
+        finally:
+            await cancel_and_wait(reading)
 
     async def _give_files(self, task: TaskRecord) -> str:
         """Gives a task its files for a replay. Returns why it must not be replayed, or ""."""
@@ -564,9 +599,11 @@ class ConversationRestorer:
             return _NO_FILES
         return ""
 
-    def _prepare_rehearsal(self, context: str, previous: str, run: Run, *, is_first: bool) -> None:
+    def _prepare_rehearsal(
+        self, context: str, previous: str, entries: Sequence[Entry], run: Run, *, is_first: bool
+    ) -> None:
         self._rehearsals.append(run)
-        run.conversation.previous = previous
+        run.conversation.previous, run.rehearsal.entries = previous, entries
         run.rehearsal.on_replay = partial(self._rewind.before_step, run) if self._rewind else None
         run.rehearsal.left = [*self._left.get(run.task, {}).values()]
         run.rehearsal.affected = self._affected
@@ -669,7 +706,7 @@ class ConversationRestorer:
         has_uses = any(repeats.unrecorded_uses(each, self._repeatable, is_hooked=True) for each in ledgers)
         has_rows = any(database_of(target) for each in records for target in each.calls.affected)
         if has_uses or has_rows or not all(each.is_hooked for each in records):
-            last = (await self._turns(records[-1].task_id)).turns[-1].params["message"] if records else {}
+            last = (await self._script(records[-1])).turns.turns[-1].params["message"] if records else {}
             self._expected = Sample.of(last, last.get("parts"))
             return _Replayed(0, shared_history.ELSEWHERE)
         late_ms, key = int(await self._store.get_value(self._agent.late_use_key) or 0), shared_history.PREFIX
@@ -771,9 +808,12 @@ class ConversationRestorer:
             self._left.setdefault(body["after"], {})[body.get("sealed", "")] = body
         return record
 
-    async def _turns(self, task: str) -> TaskTurns:
-        turns = TaskTurns(task)
-        async for entry in entries_of(self._store, task):
+    async def _script(self, task: TaskRecord) -> _Script:
+        turns, entries, size = TaskTurns(task.task_id), list[Entry](), 0
+        async for entry in entries_of(self._store, task.task_id):
             turns.apply(entry)
+            size += len(entry.body or b"")
+            if size <= _KEPT_BYTES_MAX:
+                entries.append(entry)
         turns.end_turn()
-        return turns
+        return _Script(task, turns, entries if size <= _KEPT_BYTES_MAX else ())
