@@ -16,6 +16,7 @@ MODULES = (
     "calls",
     "coding",
     "databases",
+    "features",
     "ordinary",
     "ordinary_node",
     "tokens",

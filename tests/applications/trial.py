@@ -43,6 +43,7 @@ class Outcome:
         forgotten: the number of tasks that the sidecar has flagged so.
         verdicts: the sidecar's, on each task.
         error: why the trial could not be held to its end.
+        costs: the seconds of its start and of its turns, and the application's CPU time in those turns.
     """
 
     answers: dict = field(default_factory=dict)
@@ -56,6 +57,7 @@ class Outcome:
     verdicts: list = field(default_factory=list)
     error: str = ""
     seconds: int = 0
+    costs: list = field(default_factory=list)
 
     @classmethod
     def load(cls, directory):
@@ -66,12 +68,12 @@ class TrialError(Exception):
     """The application did not start, or did not reach the point of its kill."""
 
 
-def run(application, way, point, directory):
+def run(application, way, point, directory, model_s=0):
     """Holds a trial in a directory, whose earlier content it replaces, and returns its outcome."""
     shutil.rmtree(directory, ignore_errors=True)
     (directory / "project").mkdir(parents=True)
     began, outcome = time.monotonic(), Outcome()
-    with World(application.tool, point, reasoning=application.reasoning) as world:
+    with World(application.tool, point, reasoning=application.reasoning, model_s=model_s) as world:
         trial = _Trial(application, world, directory, outcome, has_sidecar=way in ("sidecar", "kill"))
         with trial.served:
             try:
@@ -111,7 +113,21 @@ class _Trial:
         self._client = Client(application, self.served)
 
     def converse(self, point):
+        began = time.monotonic()
         self._wait_until_ready()
+        ready, cpu_s = time.monotonic(), self._agent_cpu_s()
+        self._hold_turns(point)
+        self._outcome.costs = [ready - began, time.monotonic() - ready, self._agent_cpu_s() - cpu_s]
+
+    def _agent_cpu_s(self):
+        """Returns the CPU time of all processes but the sidecar's, with that of their ended children."""
+        total, sidecars_python = 0.0, os.path.realpath(sys.executable)
+        for process in self.served.family():
+            with suppress(psutil.Error):
+                total += sum(process.cpu_times()[:4]) if process.exe() != sidecars_python else 0
+        return total
+
+    def _hold_turns(self, point):
         customers = CUSTOMERS
         for turn in STEPS:
             sent = self._send(customers, turn)

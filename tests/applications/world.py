@@ -9,6 +9,7 @@ import json
 import re
 import secrets
 import threading
+import time
 from collections import Counter
 from contextlib import ExitStack
 
@@ -75,6 +76,7 @@ class World:
         tool: the application's tool that reaches the shop, or None if it runs no tools.
         point: where ``gate`` holds the killed turn, or None.
         reasoning: whether the model's answers have signed reasoning.
+        model_s: how long the model takes for each call.
 
     Attributes:
         effects: how often the shop has made each step, such as ``A2-1``.
@@ -83,8 +85,8 @@ class World:
         outlines: for each order, the ``outline`` of the request that got its answer.
     """
 
-    def __init__(self, tool, point, *, reasoning):
-        self._tool, self._lock = tool, threading.Lock()
+    def __init__(self, tool, point, *, reasoning, model_s=0):
+        self._tool, self._lock, self._model_s = tool, threading.Lock(), model_s
         self.gate = Gate(point)
         self.effects, self.loop_calls, self.side_calls, self.outlines = Counter(), Counter(), 0, {}
         self._servers = ExitStack()
@@ -108,6 +110,7 @@ class World:
         return receipt
 
     def _reply(self, transcript):
+        time.sleep(self._model_s)
         order = self._current_order(transcript)
         if not order:
             with self._lock:
