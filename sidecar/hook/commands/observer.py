@@ -13,7 +13,6 @@ import _thread
 import ctypes
 import errno
 import os
-import re
 import stat
 import struct
 import sys
@@ -23,6 +22,7 @@ from .processes import ancestors_of, is_descendant, note_signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    import re
     from collections.abc import Callable
     from typing import Any
 
@@ -100,8 +100,16 @@ def adopt_orphans() -> None:
         _call("prctl", _CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
+def _pattern(expression: str) -> re.Pattern[str]:
+    """``re`` takes as long to import as Python to start, and a command that writes no file does without it."""
+    import re
+
+    return re.compile(expression)
+
+
 def _version() -> list[int]:
-    return [*map(int, re.findall(r"\d+", os.uname().release)[:2])]
+    numbers = "".join(letter if letter.isdigit() else " " for letter in os.uname().release)
+    return [*map(int, numbers.split()[:2])]
 
 
 def is_supported() -> bool:
@@ -278,14 +286,14 @@ class Observer:
         return self._resolved(text_of(self._pid, self._arguments[path_at]), descriptor, follows=follows)
 
     def _resolved(self, path: str, descriptor: int = _CURRENT_DIRECTORY, *, follows: bool) -> str:
-        if not path:
+        if path in ("", "/dev/null", "/dev/tty"):  # bash opens the terminal at each start
             return ""
         if not path.startswith("/"):
             link = "cwd" if descriptor == _CURRENT_DIRECTORY else f"fd/{descriptor}"
             path = f"{os.readlink(f'/proc/{self._pid}/{link}')}/{path}"
-        path = re.sub(r"\A/(?:proc/self|dev(?=/fd/))/", f"/proc/{self._pid}/", path)
+        path = _pattern(r"\A/(?:proc/self|dev(?=/fd/))/").sub(f"/proc/{self._pid}/", path)
         directory, name = os.path.split(path.rstrip("/") or "/")
-        if re.fullmatch(self._places["ignored"], path) or not os.path.isdir(directory):
+        if _pattern(self._places["ignored"]).fullmatch(path) or not os.path.isdir(directory):
             return ""
         return os.path.realpath(path) if follows else os.path.join(os.path.realpath(directory), name)
 
@@ -326,7 +334,7 @@ class Observer:
     def _write(self, path: str, *, starts_anew: bool = False) -> None:
         """Notes a write. With ``starts_anew``, repeating it leaves nothing of the first time."""
         places = self._places
-        if not path or path.startswith(_OWN_FILES) or re.fullmatch(places["ignored"], path):
+        if not path or path.startswith(_OWN_FILES) or _pattern(places["ignored"]).fullmatch(path):
             return
         is_inside = f"{path}/".startswith(f"{places['root']}/")
         if is_inside and places["saves"] and not self._is_excluded(path[len(places["root"]) + 1 :]):
@@ -335,7 +343,7 @@ class Observer:
             self._replaced.add(path)
             if not os.path.lexists(path):  # otherwise its new content may be made from its old one
                 self._scratch.add(path)
-        if not (self._is_scratch(path) or re.fullmatch(places["caches"], path)):
+        if not (self._is_scratch(path) or _pattern(places["caches"]).fullmatch(path)):
             use = "unsaved" if is_inside or os.path.dirname(path) in places["temporary"] else "outside"
             self._use(use, path=path, pid=self._pid)
         self._written[path] = self._written.pop(path) if path in self._written else os.path.lexists(path)
@@ -344,9 +352,9 @@ class Observer:
             del self._written[next(iter(self._written))]
 
     def _is_excluded(self, path: str) -> bool:
-        names, (by_name, by_path) = path.split("/"), self._places["excluded"]
+        names, (by_name, by_path) = path.split("/"), map(_pattern, self._places["excluded"])
         return any(
-            re.match(by_path, "/".join(names[: at + 1])) or (".git" not in names[:at] and re.match(by_name, name))
+            by_path.match("/".join(names[: at + 1])) or (".git" not in names[:at] and by_name.match(name))
             for at, name in enumerate(names)
         )
 
@@ -393,7 +401,7 @@ class Observer:
 
     def _on_signal_by_descriptor(self, position: int, number: int) -> None:
         with open(f"/proc/{self._pid}/fdinfo/{self._integer(position)}") as file:
-            pid = int(re.findall(r"Pid:\s*(-?\d+)", file.read())[0])
+            pid = int(_pattern(r"Pid:\s*(-?\d+)").findall(file.read())[0])
         if pid > 0 and self._integer(number):
             self.signals.add(self._integer(number))
             if not is_descendant(pid):
