@@ -49,13 +49,14 @@ def main() -> int:
         application.install()
     isolation.enter()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the trial stops its processes
-    print(f"| application | start, s | ratio | turns, s | ratio, of {TIME_MAX} | CPU, s | ratio, of {CPU_MAX} |")
-    print("|---" * 7 + "|")
+    print(f"targets: {TIME_MAX} times the turns' time alone, and {CPU_MAX} times their CPU time")
+    print("| application | start, s | ratio | turns, s | ratio | CPU, s | ratio | after the first turn | ratio |")
+    print("|---" * 9 + "|")
     for application in applications:
         rounds = [measure(application, WAYS[::-1] if number % 2 else WAYS) for number in range(given.rounds)]
         figures = [median(values) for cost in zip(*rounds, strict=True) for values in zip(*cost, strict=True)]
         print(f"| {application.name} | {' | '.join(f'{figure:.2f}' for figure in figures)} |", flush=True)
-        *_, time_ratio, _, cpu_ratio = figures
+        _, time_ratio, cpu_ratio, _ = figures[1::2]
         has_missed |= time_ratio > TIME_MAX or cpu_ratio > CPU_MAX
     return int(has_missed)
 

@@ -43,7 +43,8 @@ class Outcome:
         forgotten: the number of tasks that the sidecar has flagged so.
         verdicts: the sidecar's, on each task.
         error: why the trial could not be held to its end.
-        costs: the seconds of its start and of its turns, and the application's CPU time in those turns.
+        costs: the seconds of its start and of its turns, and the application's CPU time in those turns, and
+            in those after the first.
     """
 
     answers: dict = field(default_factory=dict)
@@ -116,8 +117,14 @@ class _Trial:
         began = time.monotonic()
         self._wait_until_ready()
         ready, cpu_s = time.monotonic(), self._agent_cpu_s()
-        self._hold_turns(point)
-        self._outcome.costs = [ready - began, time.monotonic() - ready, self._agent_cpu_s() - cpu_s]
+        used_s = [self._agent_cpu_s() for _ in self._hold_turns(point)]
+        if used_s:
+            self._outcome.costs = [
+                ready - began,
+                time.monotonic() - ready,
+                used_s[-1] - cpu_s,
+                used_s[-1] - used_s[0],
+            ]
 
     def _agent_cpu_s(self):
         """Returns the CPU time of all processes but the sidecar's, with that of their ended children."""
@@ -128,6 +135,7 @@ class _Trial:
         return total
 
     def _hold_turns(self, point):
+        """Yields after each turn."""
         customers = CUSTOMERS
         for turn in STEPS:
             sent = self._send(customers, turn)
@@ -147,6 +155,7 @@ class _Trial:
             if not self._store and not point and not all(ANSWER.search(end.text) for end in ended.values()):
                 return  # it fails alone
             customers = [customer for customer, end in ended.items() if end.state not in ("review", "no end")]
+            yield
 
     def _wait_until_ready(self):
         try:

@@ -58,9 +58,15 @@ def json_cost(text: bytes | bytearray, copies: int) -> int:
     marks = value_marks(text)
     values = len(marks) - (marks.count(b'"') + 1) // 2  # a string has two quotes
     # One wide character makes Python store its whole string at two or four bytes a character.
-    is_narrow = text.isascii() and not (b"\\" in text and _UNICODE_ESCAPE.search(text))
+    is_narrow = text.isascii() and not _has_unicode_escape(text)
     width = 1 if is_narrow else 4 if b"\xf0" in text or b"\\ud8" in text else 2
     return copies * (len(text) + values * VALUE_BYTES // 2) + (width - 1) * len(text) * copies // 3
+
+
+def _has_unicode_escape(text: bytes | bytearray) -> bool:
+    """Skips the stretches without a backslash, which ``find`` tells ten times as fast."""
+    starts = (at for at in range(0, len(text), FREE_BYTES) if text.find(b"\\", at, at + FREE_BYTES) >= 0)
+    return any(_UNICODE_ESCAPE.search(text, at, at + FREE_BYTES + 1) for at in starts)
 
 
 class Budget:

@@ -582,8 +582,9 @@ class ConversationRestorer:
         try:
             while reading is not None:
                 script = await reading
+                is_erased = not await self._store.entries(script.task.task_id, 0, 1)  # since it was read
                 reading = next(readings, None)
-                yield script
+                yield await self._script(script.task) if is_erased else script
         finally:
             await cancel_and_wait(reading)
 

@@ -122,3 +122,23 @@ def test_a_long_array_has_the_same_depth_limit() -> None:
 @pytest.mark.parametrize("value", [ALL_CHARACTERS, 1 << 70], ids=["text", "integer"])
 def test_a_long_array_keeps_escapes_and_large_integers(value: Any) -> None:
     assert canonical([[value]] * 9) == json.dumps([[value]] * 9, ensure_ascii=False, separators=",:").encode()
+
+
+LONG_TEXT = "x" * 20_000
+
+
+@given(values)
+def test_a_value_beside_a_long_text_is_written_as_it_is_alone(value: Any) -> None:
+    assert canonical({"b": value, "a": LONG_TEXT}) == b'{"a":"%b","b":%b}' % (LONG_TEXT.encode(), canonical(value))
+
+
+def test_a_long_text_changes_neither_the_depth_limit_nor_the_escapes() -> None:
+    item = json.loads("[" * (STORED_DEPTH_MAX - 1) + "]" * (STORED_DEPTH_MAX - 1))
+    assert canonical([item, LONG_TEXT]).startswith(b"[" * STORED_DEPTH_MAX)
+    assert (
+        canonical(LONG_TEXT + ALL_CHARACTERS)
+        == json.dumps(LONG_TEXT + ALL_CHARACTERS, ensure_ascii=False).encode()
+    )
+    for refused in ([item], float("nan"), "\ud800", {1: 2}):
+        with pytest.raises(NotCanonical):
+            canonical([refused, LONG_TEXT])

@@ -17,6 +17,7 @@ from bridge.jsontext import (
     VALUES_MAX,
     parse,
     parse_request,
+    value_marks,
     write,
     write_checked,
 )
@@ -190,3 +191,8 @@ def test_a_number_is_as_exact_in_a_long_text(number: str) -> None:
 def test_a_long_text_is_refused_like_a_short_one(broken: str, beside: str) -> None:
     with pytest.raises(MalformedJson):
         parse(f'["{"x" * 100_000}",{beside},{broken}]')
+
+
+@pytest.mark.parametrize("gap", [0, 65_533, 65_534, 65_535, 200_000])
+def test_value_marks_are_found_around_a_long_stretch_without_any(gap: int) -> None:
+    assert value_marks(b'["%b",{}]' % (b"x" * gap)) == b'["",{'

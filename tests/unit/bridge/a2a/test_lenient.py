@@ -103,3 +103,13 @@ def test_artifacts_without_ids_are_numbered_alike_in_the_stream_and_in_the_task(
 
 def test_a_chunk_with_a_member_of_another_type_takes_the_slow_path():
     assert not lenient._is_text_chunk({"artifactUpdate": {"taskId": 7}})
+
+
+@pytest.mark.parametrize("start", ["", "QUJD" * 16_383, "QUJD" * 16_384, "QUJD" * 40_000], ids=len)
+@pytest.mark.parametrize(
+    ("end", "is_kept"),
+    [("", True), ("QQ==", True), ("-_8", True), ("Q", False), ("QQ===", False), ("Q=Q=", False), ("QUJé", False)],
+)
+def test_a_file_of_any_size_is_kept_only_if_it_is_base64(start, end, is_kept):
+    [event] = read({"message": {**HI, "parts": [{"raw": start + end}]}})
+    assert (event["message"]["parts"] == [{"raw": start + end}]) == is_kept

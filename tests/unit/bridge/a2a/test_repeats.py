@@ -157,3 +157,11 @@ def test_a_first_message_is_sent_without_its_context_only_if_a_replay_makes_that
 def test_an_obstacle_names_a_task_by_its_public_id():
     task = repeats.TaskRecord("journal", bound={"public": "named", "forgotten": {}})
     assert repeats.memory_obstacle([task]).startswith("task named ")
+
+
+@pytest.mark.parametrize(
+    ("text", "is_named"),
+    [("ctx", True), ("a_ctx_b", True), ("line\nctx", True), ("actx ctx", True), ("actx", False), ("ctx1", False)],
+)
+def test_a_call_names_the_context_only_as_a_whole_word(text, is_named):
+    assert record(call("content", text=text)).names_context == is_named
