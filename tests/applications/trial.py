@@ -43,6 +43,8 @@ class Outcome:
         forgotten: the number of tasks that the sidecar has flagged so.
         verdicts: the sidecar's, on each task.
         error: why the trial could not be held to its end.
+        costs: the seconds of its start and of its turns, and the application's CPU time in those turns, and
+            in those after the first.
     """
 
     answers: dict = field(default_factory=dict)
@@ -56,6 +58,7 @@ class Outcome:
     verdicts: list = field(default_factory=list)
     error: str = ""
     seconds: int = 0
+    costs: list = field(default_factory=list)
 
     @classmethod
     def load(cls, directory):
@@ -66,12 +69,12 @@ class TrialError(Exception):
     """The application did not start, or did not reach the point of its kill."""
 
 
-def run(application, way, point, directory):
+def run(application, way, point, directory, model_s=0):
     """Holds a trial in a directory, whose earlier content it replaces, and returns its outcome."""
     shutil.rmtree(directory, ignore_errors=True)
     (directory / "project").mkdir(parents=True)
     began, outcome = time.monotonic(), Outcome()
-    with World(application.tool, point, reasoning=application.reasoning) as world:
+    with World(application.tool, point, reasoning=application.reasoning, model_s=model_s) as world:
         trial = _Trial(application, world, directory, outcome, has_sidecar=way in ("sidecar", "kill"))
         with trial.served:
             try:
@@ -111,7 +114,28 @@ class _Trial:
         self._client = Client(application, self.served)
 
     def converse(self, point):
+        began = time.monotonic()
         self._wait_until_ready()
+        ready, cpu_s = time.monotonic(), self._agent_cpu_s()
+        used_s = [self._agent_cpu_s() for _ in self._hold_turns(point)]
+        if used_s:
+            self._outcome.costs = [
+                ready - began,
+                time.monotonic() - ready,
+                used_s[-1] - cpu_s,
+                used_s[-1] - used_s[0],
+            ]
+
+    def _agent_cpu_s(self):
+        """Returns the CPU time of all processes but the sidecar's, with that of their ended children."""
+        total, sidecars_python = 0.0, os.path.realpath(sys.executable)
+        for process in self.served.family():
+            with suppress(psutil.Error):
+                total += sum(process.cpu_times()[:4]) if process.exe() != sidecars_python else 0
+        return total
+
+    def _hold_turns(self, point):
+        """Yields after each turn."""
         customers = CUSTOMERS
         for turn in STEPS:
             sent = self._send(customers, turn)
@@ -131,6 +155,7 @@ class _Trial:
             if not self._store and not point and not all(ANSWER.search(end.text) for end in ended.values()):
                 return  # it fails alone
             customers = [customer for customer, end in ended.items() if end.state not in ("review", "no end")]
+            yield
 
     def _wait_until_ready(self):
         try:

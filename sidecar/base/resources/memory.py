@@ -20,6 +20,7 @@ from pathlib import Path
 from time import monotonic
 from typing import Self, TypeVar
 
+from bridge.jsontext import value_marks
 from sidecar.base.errors import Overloaded
 from sidecar.base.responses import AgentResponse
 from sidecar.base.util import host
@@ -47,7 +48,6 @@ PROCESS_BYTES = 96 * MIB
 """The private memory that the interpreter, its libraries and small caches take besides the budget."""
 BUDGET_MIN = 32 * MIB
 
-_NOT_VALUE_MARKS = bytes(set(range(256)) - set(b',[{"'))
 _UNICODE_ESCAPE = re.compile(rb"\\u")  # three times as fast as ``in``
 
 
@@ -55,12 +55,18 @@ def json_cost(text: bytes | bytearray, copies: int) -> int:
     """Estimates the peak memory for processing a JSON text, including what its values take once parsed."""
     if len(text) * copies * VALUE_BYTES <= FREE_BYTES:
         return len(text) * copies
-    marks = text.translate(None, _NOT_VALUE_MARKS)
+    marks = value_marks(text)
     values = len(marks) - (marks.count(b'"') + 1) // 2  # a string has two quotes
     # One wide character makes Python store its whole string at two or four bytes a character.
-    is_narrow = text.isascii() and _UNICODE_ESCAPE.search(text) is None
+    is_narrow = text.isascii() and not _has_unicode_escape(text)
     width = 1 if is_narrow else 4 if b"\xf0" in text or b"\\ud8" in text else 2
     return copies * (len(text) + values * VALUE_BYTES // 2) + (width - 1) * len(text) * copies // 3
+
+
+def _has_unicode_escape(text: bytes | bytearray) -> bool:
+    """Skips the stretches without a backslash, which ``find`` tells ten times as fast."""
+    starts = (at for at in range(0, len(text), FREE_BYTES) if text.find(b"\\", at, at + FREE_BYTES) >= 0)
+    return any(_UNICODE_ESCAPE.search(text, at, at + FREE_BYTES + 1) for at in starts)
 
 
 class Budget:
