@@ -37,6 +37,8 @@ x-sidecar: &sidecar
     args: {BASE: "${BASE:-python:3.13-slim}"}
   # Longer than drain_s (25 s).
   stop_grace_period: 35s
+  # Engines reload their name server when a container comes or goes; a query lost then costs one second, not five.
+  dns_opt: &quick ["timeout:1", "attempts:5"]
   healthcheck:
     test: ["CMD", "python", "-m", "sidecar.ops.probe", "http://127.0.0.1:8472/readyz"]
     interval: 2s
@@ -51,15 +53,6 @@ x-example: &example
     target: examples
     args: {BASE: "${BASE:-python:3.13-slim}"}
 
-# Holds the network of an agent and its sidecar, so that either can restart alone.
-x-pod: &pod
-  <<: *example
-  entrypoint: [sleep, infinity]
-  init: true
-  stop_grace_period: 35s
-  # Engines reload their name server when a container comes or goes; a query lost then costs one second, not five.
-  dns_opt: &quick ["timeout:1", "attempts:5"]
-
 x-beside-agent: &beside-agent
   <<: *sidecar
   command: ["run", "--attach", "/dhp"]
@@ -67,7 +60,6 @@ x-beside-agent: &beside-agent
 x-gateway: &gateway
   <<: *sidecar
   command: ["run", "--gateway"]
-  dns_opt: *quick
 
 x-accountant: &accountant
   <<: *hardened
@@ -80,12 +72,14 @@ x-accountant: &accountant
     LD_PRELOAD: /dhp/attach.so
     OPENAI_BASE_URL: http://provider:9190/v1
     BILLING_URL: http://provider:9190
+  dns_opt: *quick
   stop_grace_period: 35s
 
 x-census: &census
   <<: *example
   command: ["python", "-m", "examples.census", "--pace", "${CENSUS_PACE:-0.5}"]
   environment: {LD_PRELOAD: /dhp/attach.so}
+  dns_opt: *quick
   stop_grace_period: 35s
 
 # Every port uses TLS, and callers need a key. The service "secret" makes these files.
@@ -123,29 +117,23 @@ x-client: &client
 services:
   agent-b:
     <<: *accountant
-    network_mode: service:pod-b
     volumes: ["dhp-b:/dhp:ro"]
     depends_on: [sidecar-b]
   sidecar-b:
     <<: *beside-agent
-    network_mode: service:pod-b
     environment: {<<: *among-peers, DHP_SIDECAR_NAME: sidecar-b, DHP_SIDECAR_PUBLIC_URL: "https://sidecar-b:8470"}
     volumes: ["dhp-b:/dhp", "journal-b:/var/lib/dhp-sidecar", "cluster:/run/cluster:ro"]
-    depends_on: {<<: *made, pod-b: {condition: service_started, restart: true}}
-  pod-b: {<<: *pod, networks: {default: {aliases: [sidecar-b]}}}
+    depends_on: *made
 
   agent-c:
     <<: *accountant
-    network_mode: service:pod-c
     volumes: ["dhp-c:/dhp:ro"]
     depends_on: [sidecar-c]
   sidecar-c:
     <<: *beside-agent
-    network_mode: service:pod-c
     environment: {<<: *among-peers, DHP_SIDECAR_NAME: sidecar-c, DHP_SIDECAR_PUBLIC_URL: "https://sidecar-c:8470"}
     volumes: ["dhp-c:/dhp", "journal-c:/var/lib/dhp-sidecar", "cluster:/run/cluster:ro"]
-    depends_on: {<<: *made, pod-c: {condition: service_started, restart: true}}
-  pod-c: {<<: *pod, networks: {default: {aliases: [sidecar-c]}}}
+    depends_on: *made
 
   # Stands in for the model and the billing service, and counts their calls.
   provider:
@@ -206,32 +194,26 @@ services:
   shared-agent-b:
     <<: *census
     profiles: [shared]
-    network_mode: service:shared-pod-b
     volumes: ["shared-dhp-b:/dhp:ro"]
     depends_on: [shared-b]
   shared-b:
     <<: *beside-agent
     profiles: [shared]
-    network_mode: service:shared-pod-b
     environment: {<<: *on-one-host, DHP_SIDECAR_NAME: sidecar-b, DHP_SIDECAR_PUBLIC_URL: "https://shared-b:8470"}
     volumes: ["shared-dhp-b:/dhp", "journal:/var/lib/dhp-sidecar", "cluster:/run/cluster:ro"]
-    depends_on: {<<: *made, shared-pod-b: {condition: service_started, restart: true}}
-  shared-pod-b: {<<: *pod, profiles: [shared], networks: {default: {aliases: [shared-b]}}}
+    depends_on: *made
 
   shared-agent-c:
     <<: *census
     profiles: [shared]
-    network_mode: service:shared-pod-c
     volumes: ["shared-dhp-c:/dhp:ro"]
     depends_on: [shared-c]
   shared-c:
     <<: *beside-agent
     profiles: [shared]
-    network_mode: service:shared-pod-c
     environment: {<<: *on-one-host, DHP_SIDECAR_NAME: sidecar-c, DHP_SIDECAR_PUBLIC_URL: "https://shared-c:8470"}
     volumes: ["shared-dhp-c:/dhp", "journal:/var/lib/dhp-sidecar", "cluster:/run/cluster:ro"]
-    depends_on: {<<: *made, shared-pod-c: {condition: service_started, restart: true}}
-  shared-pod-c: {<<: *pod, profiles: [shared], networks: {default: {aliases: [shared-c]}}}
+    depends_on: *made
 
   postgres:
     <<: *hardened
@@ -269,32 +251,26 @@ services:
   postgres-agent-b:
     <<: *census
     profiles: [postgres]
-    network_mode: service:postgres-pod-b
     volumes: ["postgres-dhp-b:/dhp:ro"]
     depends_on: [postgres-b]
   postgres-b:
     <<: *beside-agent
     profiles: [postgres]
-    network_mode: service:postgres-pod-b
     environment: {<<: *on-postgres, DHP_SIDECAR_NAME: sidecar-b, DHP_SIDECAR_PUBLIC_URL: "https://postgres-b:8470"}
     volumes: ["postgres-dhp-b:/dhp", "cluster:/run/cluster:ro"]
-    depends_on: {postgres: {condition: service_healthy}, postgres-pod-b: {condition: service_started, restart: true}}
-  postgres-pod-b: {<<: *pod, profiles: [postgres], networks: {default: {aliases: [postgres-b]}}}
+    depends_on: {postgres: {condition: service_healthy}}
 
   postgres-agent-c:
     <<: *census
     profiles: [postgres]
-    network_mode: service:postgres-pod-c
     volumes: ["postgres-dhp-c:/dhp:ro"]
     depends_on: [postgres-c]
   postgres-c:
     <<: *beside-agent
     profiles: [postgres]
-    network_mode: service:postgres-pod-c
     environment: {<<: *on-postgres, DHP_SIDECAR_NAME: sidecar-c, DHP_SIDECAR_PUBLIC_URL: "https://postgres-c:8470"}
     volumes: ["postgres-dhp-c:/dhp", "cluster:/run/cluster:ro"]
-    depends_on: {postgres: {condition: service_healthy}, postgres-pod-c: {condition: service_started, restart: true}}
-  postgres-pod-c: {<<: *pod, profiles: [postgres], networks: {default: {aliases: [postgres-c]}}}
+    depends_on: {postgres: {condition: service_healthy}}
 
   single:
     <<: *sidecar
@@ -305,6 +281,7 @@ services:
       DHP_SIDECAR_PUBLIC_URL: "http://127.0.0.1:${SINGLE_PORT:-8470}"
       # Only this host and this file's containers reach the port. The other services authenticate callers.
       DHP_SIDECAR_INSECURE: "true"
+      DHP_SIDECAR_ALLOWED_HOSTS: single
     volumes: ["journal-single:/var/lib/dhp-sidecar"]
     ports: ["127.0.0.1:${SINGLE_PORT:-8470}:8470"]
 

@@ -84,7 +84,7 @@ from sidecar.relay.front import Front, FrontSettings
 from sidecar.relay.front.auth import authenticator_of
 from sidecar.relay.front.auth.authenticator import Authenticator
 from sidecar.relay.front.auth.gateways import GatewayTokens
-from sidecar.relay.front.exposure import ExposureGuard
+from sidecar.relay.front.exposure import Attached, ExposureGuard
 from sidecar.relay.front.sidecars import with_inquiries, with_parent_probes
 from sidecar.relay.front.signing import STRIPPED, SignaturePolicy, signatures_of
 from sidecar.relay.push import HttpPushSender, Vault
@@ -241,7 +241,7 @@ class Sidecar:
         self.siblings = SiblingClient(AgentSettings.from_config(config, to_sidecars=True))
         self._wire_ownership()
         self._wire_requests()
-        self.exposure = ExposureGuard(config, self.link.refuses_anonymous, store) if config.exposed else None
+        self.exposure = self._exposure_guard() if config.exposed else None
         settings = FrontSettings.from_config(
             config, signatures, authenticator, gateway_tokens, follows_host=follows_host
         )
@@ -368,6 +368,14 @@ class Sidecar:
         if config.has_keeper:
             return LaunchedLink(config, self.agent_side, self._agent_changed)
         return HttpAgentLink(config.agent.url, settings, self._agent_changed)
+
+    def _exposure_guard(self) -> ExposureGuard:
+        link, attached = self.link, None
+        if isinstance(link, LaunchedLink) and self.config.attaches:
+            attached = Attached(
+                lambda: link.side.namespace is not None, link.served_subnets, self.requirement.needs_certificates
+            )
+        return ExposureGuard(self.config, link.refuses_anonymous, self.store, attached)
 
     def sample_sockets(self) -> Sample:
         """Returns the local agent's connections. It blocks."""
@@ -878,7 +886,8 @@ def _warn_of_idle_cap(config: Config) -> None:
 
 
 def _warn_of_clear_text(config: Config) -> None:
-    if not (is_loopback(config.host) or config.insecure or config.public_url.startswith("https:")):
+    is_local = is_loopback(config.host) or config.has_local_clients
+    if not (is_local or config.insecure or config.public_url.startswith("https:")):
         log.warning("callers' credentials and tasks cross the network unencrypted; give --tls-cert-file")
 
 

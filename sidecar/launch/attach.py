@@ -10,6 +10,7 @@ is one at a time, and a new sidecar knows that it must wait for it. It adds thes
 | | ``signalled``: it has passed on another signal, which may be the container's stop signal |
 | ``terminate``, after the drain | passes that signal to the agent |
 | ``exit``, with a status and a text | prints the text, and exits |
+| ``sockets``, from another network namespace | makes sockets for it in its own |
 | ``verdict``: whether a ``Hello`` with ``listeners`` comes from an agent | if so, restarts its command |
 
 A container's command need not be the agent; see ``Role``. If such a command cannot attach at once, it runs
@@ -27,6 +28,7 @@ import signal
 import socket
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -40,6 +42,7 @@ from sidecar.base.system.sockets import listening_ports
 from sidecar.base.util import host
 from sidecar.base.util.users import SIDECAR, User, missing_capabilities
 from sidecar.hook.commands.processes import given_environment
+from sidecar.host.agent_side.network import send_sockets
 from sidecar.host.agent_side.tree import send_signal
 from sidecar.host.agent_side.writers import own_output
 from sidecar.launch import terminal
@@ -142,6 +145,12 @@ class AttachedKeeper(Keeper):
         if not self._directory.take_place():
             raise BlockingIOError
         return self._directory.connect()
+
+    def _on_sockets(self) -> None:
+        assert self._sidecar is not None
+        for descriptor in socket.recv_fds(self._sidecar, 1, 1)[1]:
+            os.set_inheritable(descriptor, False)
+            threading.Thread(target=send_sockets, args=[socket.socket(fileno=descriptor)], daemon=True).start()
 
     def _obstacle(self, error: OSError) -> str:
         path = self._directory.path

@@ -12,6 +12,7 @@ import os
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
+from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
@@ -167,15 +168,16 @@ class AttachListener:
     async def _serve(self, channel: Channel, hello: Hello) -> None:
         """Supervises a keeper's agent, and then tells the keeper how to exit."""
         try:
-            attachment = self._admit(hello)
+            attachment = self._admit(channel, hello)
             if attachment.listeners:
-                channel.send(orders.Verdict(await self._is_agent(attachment)))
+                channel.send(orders.Verdict(await self._is_agent(channel, attachment)))
                 return
             if self._side.is_unattached:
                 await self._discovery.check_free()
             self._link.detach()
             self._directory.note_failure("")
-            channel.send(orders.Exit(await self._supervise(channel, hello, attachment)))
+            async with self._own.proxy.listening_in(channel.namespace) as serve_calls:
+                channel.send(orders.Exit(await self._supervise(channel, hello, attachment, serve_calls)))
         except AgentExited as error:
             # An entrypoint that is not dynamically linked may run other programs before the agent.
             log.log(logging.WARNING if error.status else logging.INFO, "%s", error.message)
@@ -195,7 +197,7 @@ class AttachListener:
             self._directory.note_failure(getattr(error, "message", str(error)))
         channel.send(orders.Exit(status, str(error) if status else ""))
 
-    def _admit(self, hello: Hello) -> Attachment:
+    def _admit(self, channel: Channel, hello: Hello) -> Attachment:
         if hello.version != __version__ or (attachment := hello.attached()) is None:
             text = f"the agent's keeper has version {hello.version[:20]!r}, and the sidecar {__version__}"
             raise AgentExited(text, EXIT_TRY_AGAIN, "start the agent again, with the sidecar's version")
@@ -206,47 +208,40 @@ class AttachListener:
             raise AgentExited(text, EXIT_TRY_AGAIN, "the agent's container must restart too, to join it")
         if self._own.shutdown.is_cut_off():
             raise KeeperLost  # it waits for this sidecar's restart
-        raise ConfigError(
-            "the agent and its sidecar do not share a network namespace",
-            "put them in one pod; in a compose file, give both the same network_mode: service:NAME",
-        )
+        channel.open_namespace()
+        return attachment
 
-    async def _is_agent(self, attachment: Attachment) -> bool:
+    async def _is_agent(self, channel: Channel, attachment: Attachment) -> bool:
         """Returns whether a command that runs unprotected serves a card, and remembers that."""
         agent = self._config.agent
         hints = hinted_bases(attachment.command, agent.endpoint)
-        discovery = Discovery(AgentSettings.from_config(self._config), agent.url, hints, self._link.card)
+        settings = replace(self._link.settings, namespace=lambda: channel.namespace)
+        discovery = Discovery(settings, agent.url, hints, self._link.card)
         if not await discovery.has_card(attachment.listeners):
             return False
         self._directory.note_agent(attachment.command, is_agent=True)
         return True
 
-    async def _supervise(self, channel: Channel, hello: Hello, attachment: Attachment) -> int:
+    async def _supervise(
+        self, channel: Channel, hello: Hello, attachment: Attachment, serve_calls: Callable[[], None]
+    ) -> int:
         side, seat = self._side, f"{listener_name(self._config.host, self._config.port)}-attached/"
         process = AgentProcess(side, channel, hello, seat + attachment.id)
-        side.pid, side.uid, side.started_ns = attachment.pid, attachment.uid, time.time_ns()
-        side.home, side.directory, side.outputs = attachment.home, attachment.directory, attachment.outputs
-        side.container = "" if attachment.mounts == host.mounts_id() else f"/{attachment.id}"
+        self._describe(channel, attachment)
         await check_shared_workspace(self._config, side)
         if attachment.killed_ns:
             self._note_end(attachment.restorer, min(attachment.killed_ns, time.time_ns()))
         program = Program(attachment.command, await self._environment(attachment), Path(attachment.directory))
         env_digest = sha256(ascii(sorted(program.env.items())).encode()).hexdigest()
+        supervision = Supervision(self._config, program, self._services)
         if not (is_resumed := self._resume(attachment, env_digest)):
             await process.kill(relays=True)
             if attachment.pid:
                 await process.wait()
             await side.ask(ProcessTree(seat).kill)  # if an earlier keeper was killed
-            await self._discovery.check_free()
-        self._own.proxy.may_serve.set()
-        self._own.shutdown.is_in_container, channel.on_signal = (
-            bool(side.container),
-            self._own.shutdown.note_signal,
-        )
-        supervision, command = (
-            Supervision(self._config, program, self._services),
-            _Command(attachment, self._directory),
-        )
+            await supervision.discovery.check_free()
+        serve_calls()
+        command = _Command(attachment, self._directory)
 
         def send_memo(memo: ProcessMemo | None, *, has_served: bool) -> None:
             coding_agents = commands.coding_agents.marks() if (commands := self._own.proxy.commands) else {}
@@ -276,6 +271,13 @@ class AttachListener:
             await asyncio.to_thread(ProcessTree(seat).kill)
         await process.stop(STOP_GRACE_S, asyncio.Event())
         return end.code
+
+    def _describe(self, channel: Channel, attachment: Attachment) -> None:
+        side, shutdown = self._side, self._own.shutdown
+        side.pid, side.uid, side.started_ns = attachment.pid, attachment.uid, time.time_ns()
+        side.home, side.directory, side.outputs = attachment.home, attachment.directory, attachment.outputs
+        side.container = "" if attachment.mounts == host.mounts_id() else f"/{attachment.id}"
+        shutdown.is_in_container, channel.on_signal = bool(side.container), shutdown.note_signal
 
     def _note_end(self, sidecar: int, at_ns: int) -> None:
         """Notes until when a sidecar's runs may have changed files. The keeper cannot reach those notes."""

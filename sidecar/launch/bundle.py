@@ -43,7 +43,7 @@ import sidecar.launch.advice, sidecar.launch.attach, sidecar.recorder.proxy.star
 import sidecar.hook.relay
 for package in (sidecar.host.agent_side, sidecar.hook.commands):
     for each in pkgutil.iter_modules(package.__path__):
-        if each.name not in ("client", "__main__"):
+        if each.name not in ("client", "namespace", "__main__"):
             __import__(f"{package.__name__}.{each.name}")
 """
 """Proves that the keeper's modules need nothing else, and compiles them: the volume is read-only."""

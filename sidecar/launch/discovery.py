@@ -16,6 +16,8 @@ from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
+from aiohappyeyeballs import start_connection
+
 from bridge.a2a.cards.source import WELL_KNOWN, WELL_KNOWN_OLD, split
 from bridge.a2a.protocol.interfaces import interfaces
 from bridge.a2a.protocol.routes import base_of
@@ -27,6 +29,7 @@ from sidecar.base.resources.limits import AdaptiveTimeouts
 from sidecar.base.system.sockets import host_to_call
 from sidecar.base.util.background import backoff, cancel_and_wait, fair_timeout
 from sidecar.host.agent_side.client import AgentSideClient
+from sidecar.host.agent_side.namespace import tcp_address
 from sidecar.relay.agent.address import AgentAddress, base_path
 from sidecar.relay.agent.card import STAND_IN_AFTER_S, CardAbsent, CardSearch, FoundCard
 from sidecar.relay.agent.client import AgentHttpClient, AgentSettings
@@ -300,10 +303,11 @@ class Discovery:
         parts = urlsplit(self._last.url)
         try:
             async with asyncio.timeout(POLL_MAX_S):
-                _, writer = await asyncio.open_connection(parts.hostname, parts.port)
+                namespace = self._settings.namespace()
+                connect = namespace.connect if namespace else start_connection
+                (await connect([tcp_address(parts.hostname or "", parts.port or 0)])).close()
         except OSError:
             return False
-        writer.close()
         return True
 
     async def _search(self, origin: str) -> list[Located]:

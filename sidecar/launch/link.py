@@ -7,6 +7,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 
 from bridge.a2a.cards.source import is_real
 from sidecar.base.config import Config
@@ -14,7 +15,7 @@ from sidecar.base.exchange import Relayed
 from sidecar.base.ports import AgentRun, Probe
 from sidecar.base.records import Json
 from sidecar.base.telemetry.context import PLAIN
-from sidecar.host.agent_side import workers
+from sidecar.host.agent_side import network, workers
 from sidecar.host.agent_side.client import AgentSideClient
 from sidecar.launch.discovery import MISS_PAUSE_MAX_S, POLL_S, Discovery
 from sidecar.relay.agent import AgentSettings, HttpAgentLink
@@ -43,7 +44,8 @@ class LaunchedLink(HttpAgentLink):
     """
 
     def __init__(self, config: Config, side: AgentSideClient, changed: Callable[[], None]) -> None:
-        super().__init__(config.agent.url or _UNKNOWN_URL, AgentSettings.from_config(config), changed)
+        self.settings = replace(AgentSettings.from_config(config), namespace=lambda: side.namespace)
+        super().__init__(config.agent.url or _UNKNOWN_URL, self.settings, changed)
         self._name = super().endpoint if config.agent.url else f"command:{config.name}/{config.program}"
         self.side, self._absence = side, _STARTING
         self.reason, self.is_hung = _STARTING, False
@@ -134,6 +136,12 @@ class LaunchedLink(HttpAgentLink):
         if not self._http.marks or await self.probe() is Probe.ALIVE:
             return False
         return not await side.ask_or(set[int](), workers.at_port, side.tree, port)
+
+    async def served_subnets(self) -> list[str] | None:
+        """Returns the subnets from which other containers can call the agent, or None while it is down."""
+        return (
+            await self.side.ask_or(None, network.served_subnets, self.side.tree, self.port) if self.ready else None
+        )
 
     async def _is_unchanged(self) -> bool:
         """A read of the card adds a line to the access log, and counts towards a worker's limit of requests."""

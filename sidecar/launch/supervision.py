@@ -24,7 +24,6 @@ from sidecar.launch.advice import GENERAL, SETCAP, start_advice
 from sidecar.launch.discovery import NO_ANSWER, Discovery, Located, hinted_bases
 from sidecar.launch.link import LaunchedLink
 from sidecar.launch.process import AgentProcess, Exit, Program
-from sidecar.relay.agent import AgentSettings
 from sidecar.relay.agent.address import without_queries
 from sidecar.runtime.agent_state.workers import WorkerWatch
 
@@ -76,7 +75,7 @@ class Supervision:
         self._program, self._services = program, services
         self._link, self._side = services.link, services.link.side
         hints = hinted_bases(program.command, config.agent.endpoint)
-        self.discovery = Discovery(AgentSettings.from_config(config), config.agent.url, hints, self._link.card)
+        self.discovery = Discovery(self._link.settings, config.agent.url, hints, self._link.card)
         self._link.discovery = self.discovery
         self.discovery.may_lack_card = lambda: self._link.may_lack_card and not is_real(self._link.card)
         self._advises = config.recording and not config.offline

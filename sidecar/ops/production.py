@@ -107,9 +107,10 @@ class ProductionCheck(NamedTuple):
 
 
 def _of_callers(config: Config) -> Iterator[Gap]:
-    if not config.auth.by_sidecar:  # an exposed agent is known to authenticate
+    if not config.auth.by_sidecar:
         text = f"the sidecar does not authenticate callers (auth.mode is {config.auth.mode})"
-        yield Gap("callers", text, "set auth.mode to jwt, token or mtls", warning=config.exposed)
+        agent_authenticates = config.exposed and not config.has_local_clients
+        yield Gap("callers", text, "set auth.mode to jwt, token or mtls", warning=agent_authenticates)
     for issuer in config.auth.open_issuers:
         yield Gap("callers", f"any stranger's token from {issuer} is admitted", "set [auth.jwt.require]")
     if config.insecure:

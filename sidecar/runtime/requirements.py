@@ -107,6 +107,11 @@ class GroupRequirement:
         """Whether this process or any group of the store authenticates callers."""
         return rules.authenticates(self._required, self._checks)
 
+    def needs_certificates(self) -> bool:
+        """Returns whether the group requires client certificates, and this process demands none."""
+        required = self._required.get(self._group(), Requirement())
+        return rules.CLIENT_CERTIFICATES in required.checks - self._checks
+
     @property
     def is_declared(self) -> bool:
         """Whether the group has a requirement."""

@@ -324,6 +324,11 @@ class Config:
         certified = all(each is not None and each.require_certificate for each in ports)
         return not (is_loopback(self.host) or self.insecure or self.auth.by_sidecar or certified)
 
+    @property
+    def has_local_clients(self) -> bool:
+        """Whether an attached agent's card sends clients to loopback, as to a container's published port."""
+        return self.attaches and is_loopback(urlsplit(self.public_url).hostname or "")
+
     def tls_of(self, port: str) -> TlsFiles | None:
         """Returns the TLS files of the a2a, grpc, control or peer port, or None if it does not use TLS."""
         return self.tls.as_server(port, self.auth.mode)

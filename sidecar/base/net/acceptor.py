@@ -72,7 +72,7 @@ class Acceptor:
         """Accepts connections until cancelled."""
         async with asyncio.TaskGroup() as handshakes:
             while True:
-                await _readable(listener)
+                await readable(listener)
                 try:
                     for _ in range(ACCEPTS_AT_ONCE):
                         connection, address = listener.accept()
@@ -122,7 +122,7 @@ class Acceptor:
         try:
             connection.setblocking(False)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            await _readable(connection)
+            await readable(connection)
             first = connection.recv(1, socket.MSG_PEEK)
             encrypted = first == _TLS_HANDSHAKE
             if encrypted or optional or context is None:
@@ -144,7 +144,8 @@ class Acceptor:
         connection.close()
 
 
-async def _readable(listener: socket.socket) -> None:
+async def readable(listener: socket.socket) -> None:
+    """Waits until a socket has a connection to accept, or data to read."""
     loop, ready, descriptor = asyncio.get_running_loop(), asyncio.Event(), listener.fileno()
     loop.add_reader(descriptor, ready.set)
     try:

@@ -7,7 +7,7 @@ the page's origin, and only the ``Host`` header shows the difference.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import lru_cache
 from ipaddress import ip_address
 
@@ -28,22 +28,29 @@ _REFUSAL = orjson.dumps(
 _HEADERS = [(b"content-type", b"application/problem+json"), (b"content-length", b"%d" % len(_REFUSAL))]
 
 
-def only_known_hosts(app: App, names: Iterable[str]) -> App:
-    """Wraps an ASGI application so that it answers 421 to requests for other hosts. Ports are not compared.
+def host_check(names: Iterable[str]) -> Callable[[bytes], bool] | None:
+    """Returns the test of a ``Host`` header, or None if any is accepted. Ports are not compared.
 
     Args:
-        app: the application.
         names: accepted in addition to loopback names: host names, addresses, URLs, ``*.example.com`` or ``*``.
     """
     known = {_host(each.rpartition("://")[2].partition("/")[0]) or each.lower() for each in names if each}
     if "*" in known:
-        return app
+        return None
     suffixes = (".localhost", *(each[1:] for each in known if each.startswith("*.")))
 
     @lru_cache(maxsize=64)
     def accepts(value: bytes) -> bool:
         host = _host(value.decode("latin-1"))
         return host in known or host.endswith(suffixes) or _is_loopback(host)
+
+    return accepts
+
+
+def only_known_hosts(app: App, names: Iterable[str]) -> App:
+    """Wraps an ASGI application so that it answers 421 to requests that fail the ``host_check``."""
+    if (accepts := host_check(names)) is None:
+        return app
 
     async def guarded(scope: Scope, receive: Receive, send: Send) -> None:
         for name, value in scope["headers"]:

@@ -13,6 +13,7 @@ import json
 import logging
 import os
 import pickle
+import socket
 from collections.abc import Callable
 from functools import cache, partial
 from typing import Any, ParamSpec, TypeVar, get_type_hints
@@ -22,7 +23,8 @@ import msgspec
 from sidecar.base.errors import ConfigError, WorkspaceError
 from sidecar.base.util.background import spawn
 from sidecar.base.util.users import SIDECAR, User
-from sidecar.host.agent_side.orders import Call, Order
+from sidecar.host.agent_side.namespace import Namespace
+from sidecar.host.agent_side.orders import Call, Order, Sockets
 from sidecar.host.agent_side.tree import ProcessTree
 
 log = logging.getLogger(__name__)
@@ -56,6 +58,7 @@ class Channel:
     Attributes:
         stopping: set when the keeper has been told to stop.
         on_signal: called when it has passed another signal on to the agent.
+        namespace: the keeper's network namespace, if it is not the sidecar's.
     """
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -64,13 +67,30 @@ class Channel:
         self._events: asyncio.Queue[Any] = asyncio.Queue()
         self.loop, self.stopping, self.is_open = asyncio.get_running_loop(), asyncio.Event(), True
         self.on_signal: Callable[[], None] = lambda: None
+        self.namespace: Namespace | None = None
         self._reading = spawn(self._read())
 
     def send(self, order: Order) -> None:
         """Sends an order, unless the connection has ended."""
         if not self._writer.is_closing():
-            data = pickle.dumps((type(order).__name__.lower(), order._asdict()))
-            self._writer.write(len(data).to_bytes(4) + data)
+            self._writer.write(_frame(order))
+
+    def open_namespace(self) -> None:
+        """Sets ``namespace``. It writes past the stream's buffer, so it must come before any order.
+
+        Raises:
+            KeeperLost: the connection has ended.
+        """
+        if not self.is_open:
+            raise KeeperLost
+        ours, theirs = socket.socketpair()
+        self.namespace = Namespace(ours)
+        with theirs, self._writer.get_extra_info("socket").dup() as connection:
+            try:
+                connection.sendall(_frame(Sockets()))
+                socket.send_fds(connection, [b"\0"], [theirs.fileno()])
+            except ConnectionError:
+                raise KeeperLost from None
 
     async def receive(self, kind: type[Result]) -> Result:
         """Returns the next message that answers no call. Raises ``KeeperLost``."""
@@ -106,6 +126,8 @@ class Channel:
         self.is_open = False
         self._writer.close()
         self._events.put_nowait(None)
+        if self.namespace is not None:
+            self.namespace.close()
         for each in self._calls.values():
             if not each.done():
                 each.set_result(None)
@@ -163,6 +185,11 @@ class AgentSideClient:
         self.is_unattached, self.outputs = False, list[str]()
         self.stop_began_at, self.started_ns = 0.0, 0
 
+    @property
+    def namespace(self) -> Namespace | None:
+        """The network namespace of the newest keeper, if it is not the sidecar's."""
+        return self.channel.namespace if self.channel else None
+
     def use_keeper(self, channel: Channel, tree: ProcessTree) -> None:
         """Sends all later calls to a new keeper."""
         self.channel, self.tree, self.pid, self.is_unattached = channel, tree, 0, False
@@ -211,6 +238,11 @@ class AgentSideClient:
         if self.channel is None:
             return await asyncio.to_thread(work)
         return await self.channel.call(work, _result_type(getattr(function, "__func__", function)))
+
+
+def _frame(order: Order) -> bytes:
+    data = pickle.dumps((type(order).__name__.lower(), order._asdict()))
+    return len(data).to_bytes(4) + data
 
 
 @cache

@@ -28,6 +28,10 @@ class Call(NamedTuple):
     work: bytes
 
 
+class Sockets(NamedTuple):
+    """Is followed by a byte with a descriptor, on which an attached keeper runs ``network.send_sockets``."""
+
+
 class Verdict(NamedTuple):
     """Tells an attached keeper whether its command is an agent."""
 
@@ -54,4 +58,4 @@ class Exit(NamedTuple):
     text: str = ""
 
 
-Order = Start | Call | Verdict | Memo | Terminate | Exit
+Order = Start | Call | Sockets | Verdict | Memo | Terminate | Exit

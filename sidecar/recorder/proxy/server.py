@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import hmac
 import logging
+import socket
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
@@ -17,13 +18,15 @@ import h11
 from bridge.calls.services.apis import falls_back_to_http
 from bridge.jsontext import write
 from sidecar.base.config import Config
-from sidecar.base.config.options import is_loopback
+from sidecar.base.config.options import LOOPBACK_FOR_WILDCARD, is_loopback
+from sidecar.base.errors import ConfigError
 from sidecar.base.net.server import ClientLimits
 from sidecar.base.resources import memory
 from sidecar.base.resources.pacing import ReadPacer, take_turn
 from sidecar.base.util.background import cancel_and_wait, fair_timeout, finishes_before, spawn
 from sidecar.base.util.unix_sockets import BACKLOG, serve_at
-from sidecar.host.agent_side.client import AgentSideClient
+from sidecar.host.agent_side.client import AgentSideClient, KeeperLost
+from sidecar.host.agent_side.namespace import Namespace, forward_forever
 from sidecar.recorder.proxy.caller import OWN_SERVERS, Caller
 from sidecar.recorder.proxy.endpoints import JSON_TYPE, Endpoints
 from sidecar.recorder.proxy.envelope import TRUST_HEADER, Envelope, Streams
@@ -43,7 +46,7 @@ from sidecar.recorder.proxy.messages import (
     forward,
     without,
 )
-from sidecar.recorder.proxy.outbound.dialer import Dialer
+from sidecar.recorder.proxy.outbound.dialer import Dialer, connect_directly
 from sidecar.recorder.proxy.outbound.trust import Trust
 from sidecar.recorder.proxy.outbound.upstream import BUSY_ANSWERS, UpstreamClient
 from sidecar.recorder.proxy.port import ProxyPort
@@ -66,13 +69,15 @@ class ProxyServer(ProxyPort):
         self.pacer = ReadPacer(BUSY_ANSWERS)
         self._connections: set[asyncio.Task[None]] = set()
         self._limits = ClientLimits(config.front.connections_max, config.front.body_timeout_s)
+        self._accept_call: Callable[[asyncio.StreamReader, asyncio.StreamWriter], None] | None = None
 
     async def run_forever(self, recorder: Recorder) -> None:
         """Serves until it is cancelled. ``recorder`` answers the calls."""
         stdio = StdioServers(recorder)
         record, accept = self.record, partial(self._accept, partial(self._serve_calls, recorder, stdio))
+        self._accept_call = accept
         await self.may_serve.wait()
-        servers = [await asyncio.start_server(accept, sock=self._listener, backlog=BACKLOG, limit=READ_BYTES)]
+        servers = [await self._serve_port(self._listener)]
         if self._stand_ins is not None:
             accept = partial(self._accept, partial(self._serve_command, recorder))
             servers.append(await serve_at(self._stand_ins, accept))
@@ -93,6 +98,50 @@ class ProxyServer(ProxyPort):
                 server.close()
             await cancel_and_wait(*self._connections)
             await stdio.close()
+
+    @asynccontextmanager
+    async def listening_in(self, namespace: Namespace | None) -> AsyncIterator[Callable[[], None]]:
+        """Listens on the loopback of an agent that has its own namespace, and gives its workers the control port.
+
+        Calls wait until the yielded function is called; see ``may_serve``.
+
+        Raises:
+            ConfigError: a port is taken there.
+            KeeperLost: the keeper is gone.
+        """
+
+        async def listen(namespace: Namespace, port: int, option: str) -> socket.socket:
+            try:
+                return await namespace.listen(port)
+            except ConnectionError:
+                raise KeeperLost from None
+            except OSError as error:
+                text = f"the sidecar cannot listen on 127.0.0.1:{port} in the agent's network: {error.strerror}"
+                raise ConfigError(text, f"give it another {option}") from None
+
+        async def serve(listener: socket.socket) -> None:
+            await may_serve.wait()
+            stack.callback((await self._serve_port(listener)).close)
+
+        def begin() -> None:
+            may_serve.set()
+            self.may_serve.set()
+
+        config, may_serve = self.config, asyncio.Event()
+        async with AsyncExitStack() as stack:
+            if namespace is not None:
+                listener = stack.enter_context(await listen(namespace, self.record.port, "--record-port"))
+                stack.push_async_callback(cancel_and_wait, spawn(serve(listener)))
+            if namespace is not None and config.control_port and config.operator_token_file:
+                listener = stack.enter_context(await listen(namespace, config.control_port, "--control-port"))
+                control = [LOOPBACK_FOR_WILDCARD.get(config.host, config.host)], config.control_port
+                forwarder = spawn(forward_forever(listener, lambda _: connect_directly(*control)))
+                stack.push_async_callback(cancel_and_wait, forwarder)
+            yield begin
+
+    async def _serve_port(self, listener: socket.socket) -> asyncio.Server:
+        assert self._accept_call is not None
+        return await asyncio.start_server(self._accept_call, sock=listener, backlog=BACKLOG, limit=READ_BYTES)
 
     def _serve_calls(
         self, recorder: Recorder, stdio: StdioServers, streams: Streams

@@ -38,6 +38,7 @@ from sidecar.base.resources.pacing import WAIT_MAX_S, ReadPacer
 from sidecar.base.responses import CALLER, AgentResponse
 from sidecar.base.util.background import fair_timeout
 from sidecar.base.util.host import set_tcp_options
+from sidecar.host.agent_side.namespace import Namespace
 from sidecar.relay.agent.address import HOPS_MAX, REDIRECTS, AgentAddress, CardView, Redirects, loopback_port
 from sidecar.relay.agent.dialects import STANDARD, Request
 from sidecar.relay.agent.headers import query_for, relayed_headers, request_headers, response_headers
@@ -86,6 +87,7 @@ class AgentSettings:
         public_url: the sidecar's URL, which the agent may name as its own address.
         binding, version, endpoint: the operator's overrides of the card; "" for none.
         tls: the CAs to accept; towards other sidecars, also the certificate to present.
+        namespace: returns the agent's network namespace, if that is not this process's.
     """
 
     connect_timeout_s: float = 2.0
@@ -110,6 +112,7 @@ class AgentSettings:
     endpoint: str = ""
     tls: TlsFiles = NO_FILES
     waits_on_loopback: bool = False
+    namespace: Callable[[], Namespace | None] = lambda: None
 
     @classmethod
     def from_config(cls, config: Config, *, to_sidecars: bool = False) -> AgentSettings:
@@ -195,17 +198,15 @@ class AgentHttpClient:
     def _connector_options(self) -> dict[str, Any]:
         """Returns the connector options. All sessions share one resolver and its remembered addresses."""
         self._names = self._names or FallbackResolver()
-        return {"ttl_dns_cache": 1, "resolver": self._names, "socket_factory": self._new_socket, "ssl": self._tls}
+        sockets = {"namespace": self.settings.namespace, "prepare": self._prepare}
+        return {"ttl_dns_cache": 1, "resolver": self._names, "ssl": self._tls, **sockets}
 
-    def _new_socket(self, address: Any) -> socket.socket:
-        """Creates a socket whose TCP keep-alives detect a dead host within seconds, even on a silent stream."""
+    def _prepare(self, sock: socket.socket) -> None:
+        """Sets TCP keep-alives that detect a dead host within seconds, even on a silent stream."""
         if self.suspended:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "the agent is not running")
-        family, kind, protocol, _, _ = address
-        sock = socket.socket(family, kind, protocol)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         set_tcp_options(sock, TCP_KEEPIDLE=2, TCP_KEEPINTVL=1, TCP_KEEPCNT=2)
-        return sock
 
     def url(self, path: str) -> URL:
         """Returns the agent's URL for a path and query, without re-encoding them."""

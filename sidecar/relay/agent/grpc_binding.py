@@ -8,7 +8,10 @@ a restarted agent.
 from __future__ import annotations
 
 import asyncio
+import os
 import re
+import secrets
+import socket
 import ssl
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -33,7 +36,8 @@ from sidecar.base.records import Json
 from sidecar.base.resources import memory
 from sidecar.base.resources.limits import SizeLimits
 from sidecar.base.responses import AgentResponse, TaskHeaders
-from sidecar.base.util.background import fair_timeout
+from sidecar.base.util.background import cancel_and_wait, fair_timeout, spawn
+from sidecar.host.agent_side.namespace import forward_forever
 from sidecar.relay.agent.address import CardView
 from sidecar.relay.agent.binding import RunEndCallback
 from sidecar.relay.agent.client import AgentHttpClient
@@ -72,7 +76,7 @@ class GrpcBinding:
     def __init__(self, http: AgentHttpClient, view: CardView) -> None:
         self._http, self._view = http, view
         self._target = http.address.host_with_port_of(view.interface.url)
-        options = [
+        options: list[tuple[str, object]] = [
             ("grpc.max_receive_message_length", http.settings.answer_bytes_max),
             ("grpc.max_send_message_length", -1),
             ("grpc.enable_retries", 0),
@@ -80,14 +84,29 @@ class GrpcBinding:
             ("grpc.initial_reconnect_backoff_ms", RECONNECT_MS),
             ("grpc.max_reconnect_backoff_ms", RECONNECT_MS),
         ]
-        if is_loopback(self._target.rpartition(":")[0]):
+        target, self._forwarder = self._target, None
+        if http.settings.namespace() is not None:  # grpcio makes its own sockets, so it gets a forwarder
+            name = f"dhp-grpc-{secrets.token_hex(8)}"
+            listener = socket.create_server(f"\0{name}", family=socket.AF_UNIX)
+            target, self._forwarder = f"unix-abstract:{name}", spawn(forward_forever(listener, self._connect))
+            options.append(("grpc.default_authority", self._target))
+        if self._forwarder or is_loopback(self._target.rpartition(":")[0]):
             options.append(("grpc.enable_http_proxy", 0))
         if http.address.origin.startswith("https:"):
             credentials = grpc.ssl_channel_credentials(_ca_certificates(http.settings.tls.ca))
-            self._channel = grpc.aio.secure_channel(self._target, credentials, options=options)
+            self._channel = grpc.aio.secure_channel(target, credentials, options=options)
         else:
-            self._channel = grpc.aio.insecure_channel(self._target, options=options)
+            self._channel = grpc.aio.insecure_channel(target, options=options)
         self._stub: Any = a2a_pb2_grpc.A2AServiceStub(self._channel)  # type: ignore[no-untyped-call]
+
+    async def _connect(self, client: socket.socket) -> socket.socket:
+        """Connects in the agent's namespace, for this process only."""
+        pid = memoryview(client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)).cast("i")[0]
+        if pid != os.getpid() or (namespace := self._http.settings.namespace()) is None:
+            raise ConnectionRefusedError
+        host, _, port = self._target.rpartition(":")
+        lookup = asyncio.get_running_loop().getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM)
+        return await namespace.connect(await lookup)
 
     async def call(self, operation: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
         """Makes a unary gRPC call and returns its result as JSON, or a ``RunEnd`` if it failed."""
@@ -122,6 +141,8 @@ class GrpcBinding:
     async def close(self) -> None:
         """Closes the gRPC channel."""
         await self._channel.close()
+        if self._forwarder is not None:
+            await cancel_and_wait(self._forwarder)
 
     async def _start_call(self, operation: str, params: Json, headers: Mapping[str, str]) -> Any:
         """Starts a call and returns it, or a ``RunEnd`` if it could not be sent."""

@@ -122,7 +122,7 @@ class HttpAgentLink(AgentMonitor):
         super().__init__(AgentHttpClient(self._address_of(url, settings), settings), on_change)
         self._settings, self.side = settings, AgentSideClient()
         self._deadlines = AdaptiveTimeouts(settings.call_timeout_s)
-        self._channels: dict[CardView, Binding] = {}  # of gRPC
+        self._channels: dict[tuple[CardView, bool], Binding] = {}  # of gRPC, and whether in this namespace
         self._shows_tasks: bool | None = None  # whether a poll has ever found its task; None before the first
         self._grpc: Any = None  # the ``grpc_binding`` module, imported on first use
 
@@ -335,9 +335,9 @@ class HttpAgentLink(AgentMonitor):
             return HttpBinding(self._http, view, await wire_format_for(view.interface), relayed)
         if self._grpc is None:
             self._grpc = await asyncio.to_thread(import_module, "sidecar.relay.agent.grpc_binding")
-        if view not in self._channels:
-            self._channels[view] = self._grpc.GrpcBinding(self._http, view)
-        return self._channels[view]
+        if (key := (view, self._settings.namespace() is None)) not in self._channels:
+            self._channels[key] = self._grpc.GrpcBinding(self._http, view)
+        return self._channels[key]
 
     def _poll(
         self, view: CardView, first: PendingCall, headers: Mapping[str, str], tenant: str, *,

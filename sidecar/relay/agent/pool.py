@@ -10,17 +10,22 @@ from __future__ import annotations
 import asyncio
 import errno
 import select
+import socket
+import ssl
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from typing import Any, cast
 
 import aiohttp
+from aiohappyeyeballs import AddrInfoType
 from aiohttp.client_proto import ResponseHandler
 from aiohttp.client_reqrep import ConnectionKey
 from aiohttp.connector import Connection
 from aiohttp.tracing import Trace
 
 from sidecar.base.util.background import fair_timeout
+from sidecar.host.agent_side.namespace import Namespace
 
 _LINGER_S = 120.0
 """Above the idle limits of Node (5 s) and Fastify (72 s)."""
@@ -37,11 +42,45 @@ class Connector(aiohttp.TCPConnector):
 
     Args:
         limit_s: returns how long the agent has to accept a connection, or None to wait until it does or refuses.
+        namespace: returns the agent's network namespace, if that is not this process's.
+        prepare: is given each socket before it connects, and may refuse that.
     """
 
-    def __init__(self, limit_s: Callable[[], float | None], **options: Any) -> None:
-        super().__init__(**options)
-        self._limit_s = limit_s
+    def __init__(
+        self,
+        limit_s: Callable[[], float | None],
+        namespace: Callable[[], Namespace | None] = lambda: None,
+        prepare: Callable[[socket.socket], None] = lambda _: None,
+        **options: Any,
+    ) -> None:
+        super().__init__(socket_factory=self._new_socket, **options)
+        self._limit_s, self._namespace, self._prepare = limit_s, namespace, prepare
+
+    def _new_socket(self, address: AddrInfoType) -> socket.socket:
+        with ExitStack() as on_failure:
+            self._prepare(created := on_failure.enter_context(socket.socket(*address[:3])))
+            on_failure.pop_all()
+        return created
+
+    async def _wrap_create_connection(
+        self, *args: Any, addr_infos: list[AddrInfoType], req: aiohttp.ClientRequest, **options: Any
+    ) -> tuple[asyncio.Transport, ResponseHandler]:
+        """Connects from the agent's namespace, because a socket factory cannot wait for the keeper."""
+        if (namespace := self._namespace()) is None:
+            return await super()._wrap_create_connection(*args, addr_infos=addr_infos, req=req, **options)
+        tls = {name: options[name] for name in ("ssl", "server_hostname")}
+        try:
+            connection = await namespace.connect(addr_infos, self._prepare)
+            return await self._loop.create_connection(*args, sock=connection, **tls)
+        except ssl.CertificateError as error:
+            raise aiohttp.ClientConnectorCertificateError(req.connection_key, error) from error
+        except OSError as error:
+            kind = (
+                aiohttp.ClientConnectorSSLError
+                if isinstance(error, ssl.SSLError)
+                else aiohttp.ClientConnectorError
+            )
+            raise kind(req.connection_key, error) from error
 
     async def connect(
         self,

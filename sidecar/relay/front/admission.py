@@ -52,15 +52,15 @@ class Admission:
             public: the request needs no credentials, and goes on without any.
 
         Raises:
-            RpcError: the request is refused with status 401, 429 or 503.
+            RpcError: the request is refused with status 401, 403, 429 or 503.
         """
         if self._check_requirement is not None:
             try:
                 await self._check_requirement()
             except RequirementUnmet as error:
                 raise unavailable(error.message, error.code) from error
-        if self._exposure is not None and self._exposure.problem:
-            raise unavailable("The sidecar serves no callers now; its /readyz says why")
+        if self._exposure is not None:
+            self._exposure.check(scope)
         caller: Hashable
         if not self.authenticates:
             caller = self._unverified_caller(scope)

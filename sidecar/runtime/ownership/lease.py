@@ -237,6 +237,8 @@ class Drainer:
 
     async def _drain(self, responses: Callable[[], int]) -> None:
         self._renewer.renew_now()
+        if self._lease.is_stopping and self._lease.agent_is_stopping and self._env.agent_side.namespace:
+            self.hurry()  # two containers that stop at once mean that their engine does
         limit_s = self._env.config.drain_s
         last_calls_at = self._env.clock.monotonic() + limit_s * (1 - LAST_CALLS_SHARE)
         if await _poll_while(lambda: self._drain_step(responses, last_calls_at), limit_s):

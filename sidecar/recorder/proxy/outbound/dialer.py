@@ -26,13 +26,14 @@ from sidecar.base.util.caches import BoundedDict
 from sidecar.base.util.users import SIDECAR, User
 from sidecar.host.agent_side.client import AgentSideClient, KeeperLost
 from sidecar.host.agent_side.files import read_cas
+from sidecar.host.agent_side.namespace import NEXT_ADDRESS_S
 from sidecar.recorder.proxy.envelope import RawHeaders, Streams
 from sidecar.recorder.proxy.messages import DialerFailed, UpstreamFailed
+from sidecar.recorder.proxy.outbound.routing import Router
 from sidecar.recorder.proxy.outbound.trust import Trust
 from sidecar.recorder.proxy.routes import Origin, points_at
 
 CONNECT_WITHIN_S = 30.0
-NEXT_ADDRESS_S = 0.25  # RFC 8305, 5
 READ_BYTES = 256 << 10
 CONTEXTS_MAX = 32
 _OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
@@ -93,7 +94,7 @@ class Dialer:
         ca_files: CAs to trust besides the system's, where a client's own are not known.
         user: the agent's, as which the files of CAs are read.
         proxies: the user's, by scheme; by default those in the sidecar's own environment.
-        side: reads the files of CAs, if the agent's paths are not the sidecar's.
+        side: that of an attached agent, whose files and network may not be the sidecar's.
 
     Attributes:
         permits: if set, no other server is connected to than those that it accepts, and no proxy.
@@ -111,6 +112,7 @@ class Dialer:
     ) -> None:
         found = urllib.request.getproxies() if proxies is None else proxies
         self._side, self._readable = side, BoundedDict[Trust, Trust](CONTEXTS_MAX)
+        self._router = Router(side, side.namespace) if side and side.namespace else None
         self.no_proxy = found.get("no", "")
         self.proxies = {
             scheme: UserProxy.parse(url)
@@ -242,10 +244,8 @@ class Dialer:
 
     async def _connect(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> Streams:
         loop, reader = asyncio.get_running_loop(), Reader(READ_BYTES)
-        # A host's first address may hang, as IPv6 often does. Clients then go on to the next.
-        names = self._addresses.get(host, [host])
-        found = [each for name in names for each in await loop.getaddrinfo(name, port, type=socket.SOCK_STREAM)]
-        connected = await start_connection(found, happy_eyeballs_delay=NEXT_ADDRESS_S, loop=loop)
+        connect = self._router.connect if self._router else connect_directly
+        connected = await connect(self._addresses.get(host, [host]), port)
         transport, protocol = await loop.create_connection(
             lambda: asyncio.StreamReaderProtocol(reader),
             sock=connected,
@@ -254,6 +254,13 @@ class Dialer:
         )
         _own_ends[reader] = transport.get_extra_info("sockname", ())[:2], port
         return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
+
+
+async def connect_directly(names: Sequence[str], port: int) -> socket.socket:
+    """Connects from the sidecar's network. If a host's first address hangs, as IPv6 often does, tries the next."""
+    loop = asyncio.get_running_loop()
+    found = [each for name in names for each in await loop.getaddrinfo(name, port, type=socket.SOCK_STREAM)]
+    return await start_connection(found, happy_eyeballs_delay=NEXT_ADDRESS_S, loop=loop)
 
 
 def tls_context(trust: Trust) -> ssl.SSLContext:

@@ -1,0 +1,78 @@
+"""The keeper's work for a sidecar in another network namespace. ``namespace`` is the sidecar's end."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import NamedTuple
+
+from sidecar.base.system.links import Link, links
+from sidecar.base.system.sockets import Address
+from sidecar.host.agent_side.tree import ProcessTree
+
+_DOCKERS_RESOLVER = "127.0.0.11"
+
+
+class Route(NamedTuple):
+    """How the agent reaches one address of a server.
+
+    Attributes:
+        subnet: that of the interface through which a connection leaves; "" if there is no route.
+        source: the agent's address there.
+        is_private: only the agent's namespace can take this route. It leads to the agent itself, or into a tunnel.
+    """
+
+    address: str
+    subnet: str = ""
+    source: str = ""
+    is_private: bool = True
+
+
+def send_sockets(requests: socket.socket) -> None:
+    """Answers each byte, an address family, with a new TCP socket or an error number. Returns at the end."""
+    with requests, suppress(OSError):
+        while family := requests.recv(1):
+            try:
+                created = socket.socket(family[0])
+            except OSError as error:
+                requests.send(bytes([error.errno or errno.EIO]))
+            else:
+                with created:
+                    socket.send_fds(requests, [b"\0"], [created.fileno()])
+
+
+def find_routes(names: list[str], port: int) -> list[Route]:
+    """Resolves host names as the agent does. Raises ``OSError``."""
+    try:
+        found = [info for name in names for info in socket.getaddrinfo(name, port, type=socket.SOCK_STREAM)]
+    except UnicodeError as error:
+        raise OSError(errno.EINVAL, str(error)) from None
+    own = {str(link.address.ip): link for link in links()}
+    return [_route(family, str(address[0]), own) for family, _, _, _, address in found]
+
+
+def _route(family: int, address: str, own: dict[str, Link]) -> Route:
+    with suppress(OSError, KeyError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect((address, 1))  # sends nothing
+        source, target = Address(probe.getsockname()[0]).plain().host, Address(probe.getpeername()[0]).plain().host
+        is_local = target in own or ip_address(target).is_loopback
+        return Route(address, str(own[source].address.network), source, is_local or own[source].is_tunnel)
+    return Route(address)
+
+
+def network_name(source: str) -> str:
+    """Returns the name of the network in which the agent has an address, or "". Only Docker tells it."""
+    with suppress(OSError):
+        if _DOCKERS_RESOLVER in Path("/etc/resolv.conf").read_text(errors="replace").split():
+            return socket.getnameinfo((source, 0), socket.NI_NAMEREQD)[0].partition(".")[2]
+    return ""
+
+
+def served_subnets(tree: ProcessTree, port: int | None) -> list[str]:
+    """Returns the subnets from which other containers can call the agent's port."""
+    hosts = [ip_address(Address(host).plain().host) for host, at in tree.listeners() if at == port]
+    serves_all = any(host.is_unspecified for host in hosts)
+    return [str(link.address.network) for link in links() if serves_all or link.address.ip in hosts]
