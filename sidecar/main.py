@@ -829,6 +829,7 @@ def _keepers(
     seed_key = sidecar.name_keys.derive("hash seed")[0]
     if not config.attaches:
         return Launcher(config, proxy.agent_environment(env) | hook.hash_seed(env, seed_key), services)
+    sidecar.push_sender.check_route = proxy.check_route
     memos = MemoWriter(sidecar.agent, sidecar.runs, lambda: bool(sidecar.steps.secrets))
     own = AttachServices(
         proxy, memos, sidecar.drainer, sidecar.env.shutdown, seed_key, lambda: sidecar.tasks_at_work > 0

@@ -30,7 +30,7 @@ jobs:
         run: |
           image=dhp-sidecar:${GITHUB_REF_NAME#v}
           docker run -d --name sidecar --network none -v dhp:/dhp "$image" run --attach /dhp --host 127.0.0.1
-          docker run -d --network container:sidecar -v dhp:/dhp:ro -e LD_PRELOAD=/dhp/attach.so \
+          docker run -d --network none -v dhp:/dhp:ro -e LD_PRELOAD=/dhp/attach.so \
             --entrypoint python "$image" -m sidecar.tools.demo.slow_writer --pace 0
           docker exec sidecar dhp-sidecar send --host 127.0.0.1 "a story"
       - uses: actions/upload-artifact@v4

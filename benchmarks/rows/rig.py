@@ -170,18 +170,24 @@ class RunRig(Rig):
 
 
 class ContainerRig(Rig):
-    """The sidecar's image, and a container that mounts this interpreter, so that the agent equals its control."""
+    """The sidecar's image, and a container that mounts this interpreter, so that the agent equals its control.
+
+    The agent stays in this machine's network, where the rows' servers listen. The sidecar has one of its own.
+    """
 
     def __init__(self, engine: Engine) -> None:
         super().__init__()
         self._engine, self._name = engine, f"dhp-bench-{secrets.token_hex(4)}"
 
     async def _create(self, env: dict[str, str], options: Sequence[str]) -> None:
-        arguments, probe = self._sidecar(["--attach=/dhp", *options])
+        arguments, probe = self._sidecar(
+            ["--attach=/dhp", "--host=0.0.0.0", f"--public-url=http://127.0.0.1:{self._port}", *options]
+        )
+        network = ["--network=bridge", *(f"--publish=127.0.0.1:{port}:{port}" for port in (self._port, self._control_port))]
         self.callback(run_command, self._engine.cli, "volume", "rm", "--force", self._name)
         files = f"--volume={self.files}:{self.files}"
         sidecar = self._add(
-            "sidecar", ["--user=0", files, f"--volume={self._name}:/dhp", IMAGES["sidecar"], *arguments], {}, probe
+            "sidecar", [*network, "--user=0", files, f"--volume={self._name}:/dhp", IMAGES["sidecar"], *arguments], {}, probe
         )
         await wait_for(sidecar.lines)
         needed = {sys.base_prefix, sys.prefix, str(ROOT), *([str(CACHE.resolve())] if CACHE.exists() else [])}

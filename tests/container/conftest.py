@@ -9,7 +9,8 @@ from functools import cache, partial
 
 import pytest
 
-from tests.container.engine import Engine, NoEngine, Project, find
+from tests.container.daemon import Docker, Podman
+from tests.container.engine import IMAGES, Engine, NoEngine, Project, find
 from tests.container.images import Agent
 from tests.container.walk import Walk, until
 from tests.container.world import running_world
@@ -82,6 +83,40 @@ def agents(world, tmp_path_factory):
             return stack.enter_context(closing(made))
 
         yield agent
+
+
+@pytest.fixture(scope="session")
+def hosts(engine, postgres_binaries, tmp_path_factory):
+    """Returns an engine of the tests' own by its name, with a world and the image of an agent that uses it."""
+    with ExitStack() as stack:
+
+        @cache
+        def host(name):
+            try:
+                made = stack.enter_context(closing({"docker": Docker, "podman": Podman}[name]()))
+            except NoEngine as reason:
+                pytest.skip(str(reason))
+            directory = tmp_path_factory.mktemp(name)
+            world = stack.enter_context(running_world(directory, made.host))
+            agent = stack.enter_context(closing(Agent("python", directory, world.authority.pair.cert)))
+            made.start()
+            made.load(engine, IMAGES["sidecar"], agent.image(engine))
+            return made, world, agent.image(engine)
+
+        yield host
+
+
+@pytest.fixture
+def host(hosts, request):
+    return hosts(request.param)[0]
+
+
+@pytest.fixture
+def shop(hosts, host):
+    """The world of that engine, and the agent's image."""
+    _, world, image = hosts(host.cli)
+    world.pause = lambda: None
+    return world, image
 
 
 @pytest.fixture(scope="session")

@@ -153,7 +153,7 @@ class Stack(NamedTuple):
         sidecar: of a sidecar, before its letter.
         started: what has to be named to start it.
         standalone: a service that keeps running and depends on no other.
-        prefix: of its agents and pods.
+        prefix: of its agents.
         file: the compose file.
     """
 

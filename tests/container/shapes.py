@@ -1,4 +1,4 @@
-"""An agent with its sidecar in each shape: under ``run --``, under ``exec --attach``, and as two containers."""
+"""An agent with its sidecar in each shape: under ``run --``, under ``exec --attach``, and as a pod."""
 
 import os
 import secrets
@@ -39,12 +39,13 @@ async def until_ready(*processes):
 
 
 class Container(Process):
-    """A container with a read-only root on this machine's network, where the ``World`` listens."""
+    """A container with a read-only root, by default in this machine's network, where the ``World`` listens."""
 
     def __init__(self, engine, name, arguments, env, directory, probe=""):
         self._cli = engine.cli
         self.cwd = directory  # podman leaves a file there after an OOM kill
-        options = ["--network", "host", "--read-only", "--security-opt", "no-new-privileges", "--no-healthcheck"]
+        options = ["--read-only", "--security-opt", "no-new-privileges", "--no-healthcheck"]
+        options += [] if "--network=bridge" in arguments else ["--network=host"]
         options += ["--read-only-tmpfs=false"] if engine.cli == "podman" else []
         options += [f"--env={key}={value}" for key, value in env.items()]
         run_command(self._cli, "create", "--name", name, *options, *arguments)

@@ -10,19 +10,16 @@ import pytest
 from sidecar.testing.processes import free_port, wait_for
 from sidecar.testing.recording import from_sdk
 from sidecar.testing.stage import message
-from tests.container.engine import IMAGES, ROOT, Project, Stack
+from tests.container.engine import IMAGES, Project, Stack
+from tests.container.recipe import compose_lines
 from tests.container.walk import until
 
 pytestmark = pytest.mark.timeout(900)
 
 
-def compose_lines(page):
-    return re.search(r"```yaml\n(services:\n.*?)```", (ROOT / page).read_text(), re.DOTALL)[1]
-
-
-def test_a_user_adds_fifteen_lines_at_most():
+def test_a_user_adds_eleven_lines_at_most():
     assert compose_lines("README.md") == compose_lines("docs/containers.md")
-    assert len(compose_lines("README.md").partition("my-agent")[2].splitlines()[1:]) <= 15
+    assert len(compose_lines("README.md").partition("my-agent")[2].splitlines()[1:]) <= 11
 
 
 @pytest.fixture

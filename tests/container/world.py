@@ -115,7 +115,7 @@ def running_world(directory, host=LOOPBACK):
             Path(postgres.query("SHOW hba_file")[0][0]).write_text("host all all all scram-sha-256")
             postgres.restart()
         world = World(postgres, stack.enter_context(mail_server(directory, host)), host)
-        pair = world.authority.issue("api", [host])
+        pair = world.authority.issue("api", [host, "api.shop.test"])
         (directory / "api.pem").write_bytes(pair.cert + pair.key)
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(directory / "api.pem")

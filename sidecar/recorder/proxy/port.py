@@ -128,6 +128,12 @@ class ProxyPort:
     async def _is_agents_server(self, origin: Origin) -> bool:
         return is_loopback(origin.host) and await self.processes.listener(origin) is not ServerOwner.FOREIGN
 
+    async def check_route(self, host: str, port: int) -> None:
+        """Raises ``OSError`` if an attached agent's own network does not lead to a server."""
+        await self.may_serve.wait()
+        if self.dialer.router is not None:
+            await self.dialer.router.check_route(host, port)
+
     def is_harmless(self, address: str) -> bool:
         """Returns whether ``HOST:PORT`` or a socket's path is the sidecar's, or for name lookups."""
         host, _, port = address.rpartition(":")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
@@ -46,6 +47,9 @@ class HttpPushSender:
         vault: encrypts and decrypts webhook configurations.
         allowed: the destinations that are allowed in addition to public addresses.
         timeout_s: the timeout for one post.
+
+    Attributes:
+        check_route: is given a webhook's host and port, and raises ``OSError`` if the agent could not post there.
     """
 
     def __init__(self, vault: Vault, allowed: AllowList, timeout_s: float) -> None:
@@ -54,6 +58,7 @@ class HttpPushSender:
         self._sessions: dict[bool, aiohttp.ClientSession] = {}
         self._turns: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._all = asyncio.Semaphore(AT_ONCE)
+        self.check_route: Callable[[str, int], Awaitable[None]] | None = None
 
     async def examine(self, url: str) -> str:
         """Returns why a webhook URL is refused, or "". A name that does not resolve is checked on connecting."""
@@ -89,10 +94,24 @@ class HttpPushSender:
         if turn is None:
             turn = self._turns[host] = asyncio.Semaphore(AT_ONE_HOST)
         is_allowed = urlsplit(config["url"]).hostname in self._allowed.hosts
+        if not (is_allowed or await self._is_within_agents_reach(config["url"])):
+            return DeliveryResult(
+                "the agent cannot connect to this host; name it in push.allow to post there anyway"
+            )
         media = "application/json" if expects_full_task(config) else "application/a2a+json"
         sent = {"Content-Type": media, EVENT_ID: notice.id, **headers(config)}
         async with turn, self._all:
             return await self._post(config["url"], sent, payload, is_allowed=is_allowed)
+
+    async def _is_within_agents_reach(self, url: str) -> bool:
+        try:
+            if self.check_route is not None:
+                target = URL(url, encoded=True)
+                async with asyncio.timeout(self._timeout_s):
+                    await self.check_route(target.host or "", target.port or 0)
+        except _FAULTS:
+            return False
+        return True
 
     async def post_to_operators(self, url: str, id_: str, message: bytes) -> DeliveryResult:
         """Posts JSON to a URL that the operator has configured, and that therefore may be private."""

@@ -98,6 +98,7 @@ class Dialer:
 
     Attributes:
         permits: if set, no other server is connected to than those that it accepts, and no proxy.
+        router: makes the connections if the agent has a network namespace of its own.
         trust: how servers are verified.
         no_proxy: the hosts that are reached without a proxy, as in ``NO_PROXY``.
     """
@@ -112,7 +113,7 @@ class Dialer:
     ) -> None:
         found = urllib.request.getproxies() if proxies is None else proxies
         self._side, self._readable = side, BoundedDict[Trust, Trust](CONTEXTS_MAX)
-        self._router = Router(side, side.namespace) if side and side.namespace else None
+        self.router = Router(side, side.namespace) if side and side.namespace else None
         self.no_proxy = found.get("no", "")
         self.proxies = {
             scheme: UserProxy.parse(url)
@@ -244,7 +245,7 @@ class Dialer:
 
     async def _connect(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> Streams:
         loop, reader = asyncio.get_running_loop(), Reader(READ_BYTES)
-        connect = self._router.connect if self._router else connect_directly
+        connect = self.router.connect if self.router else connect_directly
         connected = await connect(self._addresses.get(host, [host]), port)
         transport, protocol = await loop.create_connection(
             lambda: asyncio.StreamReaderProtocol(reader),

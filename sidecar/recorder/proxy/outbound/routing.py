@@ -32,7 +32,7 @@ SLOWER_S = 0.5
 """An engine drops packets between its networks. So the sidecar waits only this much longer than the agent has."""
 LOOKUPS_MAX = 16
 """Half of the keeper's threads, so that a silent name server does not hold up its other work."""
-WARNINGS_MAX = 256
+SERVERS_MAX = 256
 
 
 class Router:
@@ -41,7 +41,8 @@ class Router:
     def __init__(self, side: AgentSideClient, namespace: Namespace) -> None:
         self._side, self._namespace = side.pinned(), namespace
         self._lookups = asyncio.Semaphore(LOOKUPS_MAX)
-        self._warnings = BoundedDict[str, asyncio.Task[None]](WARNINGS_MAX)
+        self._warnings = BoundedDict[str, asyncio.Task[None]](SERVERS_MAX)
+        self._reachable = BoundedDict[tuple[str, int], bool](SERVERS_MAX)
 
     async def connect(self, names: Sequence[str], port: int) -> socket.socket:
         """Returns a connection to one of a server's names or addresses.
@@ -60,6 +61,16 @@ class Router:
             except ConnectionRefusedError:
                 raise DialerFailed(f"{names[0]} is not called, because the agent's keeper is gone") from None
             raise
+
+    async def check_route(self, host: str, port: int) -> None:
+        """Raises ``OSError`` unless the agent can connect to a server, or could do so at an earlier check."""
+        if (host, port) not in self._reachable:
+            async with self._lookups:
+                routes = await self._side.ask(find_routes, [host], port)
+            (
+                await self._namespace.connect([tcp_address(route.address, port) for route in routes], _as_probe)
+            ).close()
+            self._reachable[host, port] = True
 
     async def _connect(self, routes: list[Route], port: int, name: str) -> socket.socket:
         addresses = [tcp_address(route.address, port) for route in routes]
