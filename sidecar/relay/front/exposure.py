@@ -98,7 +98,7 @@ class ExposureGuard:
             return
         if self._subnets is None:
             raise unavailable("The sidecar serves only its own host until its agent has started")
-        if not any(ip_address(caller) in ip_network(subnet) for subnet in self._subnets):
+        if not (caller and any(ip_address(caller) in ip_network(subnet) for subnet in self._subnets)):
             raise forbidden(
                 f"the sidecar serves only its host and the containers that can call its agent, and not {caller}; "
                 "to serve others, give it an --auth-mode"

@@ -7,7 +7,8 @@ import asyncio
 import pytest
 
 from sidecar.base.config import load
-from sidecar.base.errors import ConfigError
+from sidecar.base.errors import ConfigError, RpcError
+from sidecar.base.util.background import cancel_and_wait
 from sidecar.relay.front import exposure
 from tests.hosts.support.faulty_links import BadLine
 from tests.integration.support.agents import free_port
@@ -87,6 +88,57 @@ async def test_an_agent_that_never_answers_is_not_trusted() -> None:
     config = load({"host": "0.0.0.0", "agent.start_timeout_s": "0.1"}, {})
     with pytest.raises(ConfigError, match="--insecure"):
         await exposure.ExposureGuard(config, silent, Empty()).run_forever()
+
+
+class Values(dict):
+    async def get_value(self, name):
+        return self.get(name)
+
+    async def put_value(self, name, value):
+        self[name] = value
+
+
+async def statuses(store, url, refuses, *, is_apart=True, subnets=("10.1.0.0/24",), needs_certificates=False):
+    """Returns what the host, a web page there, the agent's neighbour and a stranger get from a new sidecar."""
+    was_asked = asyncio.Event()
+
+    async def refuses_anonymous():
+        was_asked.set()
+        return refuses
+
+    async def served_subnets():
+        return subnets
+
+    def status(address, host=b"localhost"):
+        try:
+            guard.check({"client": (address, 1), "headers": [(b"host", host)]})
+        except RpcError as error:
+            return error.response.status
+        return 200
+
+    config = load({"host": "0.0.0.0", "attach": "/dhp", "public_url": url}, {})
+    attached = exposure.Attached(lambda: is_apart, served_subnets, lambda: needs_certificates)
+    guard = exposure.ExposureGuard(config, refuses_anonymous, store, attached)
+    running = asyncio.create_task(guard.run_forever())
+    await was_asked.wait()
+    if running.done():
+        running.result()
+    await cancel_and_wait(running)
+    return [status("127.0.0.1"), status("127.0.0.1", b"rebound.example"), status("10.1.0.7"), status("10.2.0.7")]
+
+
+async def test_the_sidecar_of_a_container_serves_only_callers_that_its_agent_would() -> None:
+    local, public, store = "http://127.0.0.1:8470", "http://agent.example:8470", Values()
+    assert await statuses(store, local, None, is_apart=False, subnets=None) == [503] * 4
+    assert await statuses(store, local, False) == [200, 403, 200, 403]
+    assert await statuses(store, local, None, is_apart=False, subnets=None) == [200, 403, 503, 503]
+    assert await statuses(store, local, False, subnets=()) == [200, 403, 403, 403]
+    assert await statuses(store, local, True) == [200, 403, 200, 403]
+    assert await statuses(store, public, True) == [200] * 4
+    assert await statuses(store, public, False) == [200, 403, 200, 403]
+    assert await statuses(store, local, False, needs_certificates=True) == [503] * 4
+    with pytest.raises(ConfigError, match="--insecure"):  # in a pod, the gateway's address may be anybody's
+        await statuses(store, local, False, is_apart=False)
 
 
 @pytest.mark.parametrize("flag", ["operator-token-file", "cluster-secret-file"])
