@@ -87,6 +87,7 @@ async def test_a_server_sees_one_connection_for_a_call(host, shop, tmp_path):
 async def test_an_agent_on_an_internal_network_gains_no_way_out(host, shop, tmp_path, sidecars):
     world, image = shop
     lines = with_settings(with_settings(compose_lines(), "agent", networks=["back"]), "sidecar", networks=sidecars)
+    lines = with_settings(lines, "agent", sysctls=["net.ipv4.tcp_syn_retries=1"])  # Docker drops its packets
     with socket.create_server((world.host, 0)) as server:
         url = f"http://{world.host}:{server.getsockname()[1]}"
         env = world.env | {"PORT": free_port(), "API_URL": url}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import socket
 from contextlib import suppress
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,14 +21,17 @@ class Route(NamedTuple):
 
     Attributes:
         subnet: that of the interface through which a connection leaves; "" if there is no route.
-        source: the agent's address there.
         is_private: only the agent's namespace can take this route. It leads to the agent itself, or into a tunnel.
     """
 
     address: str
     subnet: str = ""
-    source: str = ""
     is_private: bool = True
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether the server is in that subnet."""
+        return ip_address(self.address) in ip_network(self.subnet)
 
 
 def send_sockets(requests: socket.socket) -> None:
@@ -59,15 +62,15 @@ def _route(family: int, address: str, own: dict[str, Link]) -> Route:
         probe.connect((address, 1))  # sends nothing
         source, target = Address(probe.getsockname()[0]).plain().host, Address(probe.getpeername()[0]).plain().host
         is_local = target in own or ip_address(target).is_loopback
-        return Route(address, str(own[source].address.network), source, is_local or own[source].is_tunnel)
+        return Route(address, str(own[source].address.network), is_local or own[source].is_tunnel)
     return Route(address)
 
 
-def network_name(source: str) -> str:
-    """Returns the name of the network in which the agent has an address, or "". Only Docker tells it."""
+def network_name(address: str) -> str:
+    """Returns the name of the network in which another container has an address, or "". Only Docker tells it."""
     with suppress(OSError):
         if _DOCKERS_RESOLVER in Path("/etc/resolv.conf").read_text(errors="replace").split():
-            return socket.getnameinfo((source, 0), socket.NI_NAMEREQD)[0].partition(".")[2]
+            return socket.getnameinfo((address, 0), socket.NI_NAMEREQD)[0].partition(".")[2]
     return ""
 
 

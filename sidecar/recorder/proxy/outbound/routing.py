@@ -13,7 +13,6 @@ import struct
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from ipaddress import ip_address, ip_network
 
 from aiohappyeyeballs import start_connection
 
@@ -89,7 +88,7 @@ class Router:
         return connection
 
     async def _warn(self, server: str, route: Route) -> None:
-        name = await self._side.ask_or("", network_name, route.source)
+        name = await self._side.ask_or("", network_name, route.address) if route.is_direct else ""
         log.warning(
             "the sidecar does not reach %r by itself, so a call in flight there ends with the agent's container; "
             "add the sidecar to the agent's network %s", server,
@@ -99,8 +98,7 @@ class Router:
 
 def _may_reach(route: Route) -> bool:
     """Outside a subnet of the agent's, one of its addresses may be another server's."""
-    subnet = ip_network(route.subnet)
-    return ip_address(route.address) not in subnet or any(link.address.network == subnet for link in links())
+    return not route.is_direct or any(str(link.address.network) == route.subnet for link in links())
 
 
 def _as_probe(created: socket.socket) -> None:
