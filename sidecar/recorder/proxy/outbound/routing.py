@@ -66,10 +66,9 @@ class Router:
         if (host, port) not in self._reachable:
             async with self._lookups:
                 routes = await self._side.ask(find_routes, [host], port)
-            (
-                await self._namespace.connect([tcp_address(route.address, port) for route in routes], _as_probe)
-            ).close()
-            self._reachable[host, port] = True
+            addresses = [tcp_address(route.address, port) for route in routes]
+            with await self._namespace.connect(addresses, _as_probe):
+                self._reachable[host, port] = True
 
     async def _connect(self, routes: list[Route], port: int, name: str) -> socket.socket:
         addresses = [tcp_address(route.address, port) for route in routes]
