@@ -183,11 +183,17 @@ class ContainerRig(Rig):
         arguments, probe = self._sidecar(
             ["--attach=/dhp", "--host=0.0.0.0", f"--public-url=http://127.0.0.1:{self._port}", *options]
         )
-        network = ["--network=bridge", *(f"--publish=127.0.0.1:{port}:{port}" for port in (self._port, self._control_port))]
+        network = [
+            "--network=bridge",
+            *(f"--publish=127.0.0.1:{port}:{port}" for port in (self._port, self._control_port)),
+        ]
         self.callback(run_command, self._engine.cli, "volume", "rm", "--force", self._name)
         files = f"--volume={self.files}:{self.files}"
         sidecar = self._add(
-            "sidecar", [*network, "--user=0", files, f"--volume={self._name}:/dhp", IMAGES["sidecar"], *arguments], {}, probe
+            "sidecar",
+            [*network, "--user=0", files, f"--volume={self._name}:/dhp", IMAGES["sidecar"], *arguments],
+            {},
+            probe,
         )
         await wait_for(sidecar.lines)
         needed = {sys.base_prefix, sys.prefix, str(ROOT), *([str(CACHE.resolve())] if CACHE.exists() else [])}

@@ -28,6 +28,7 @@ from sidecar.base.records import Json
 from sidecar.base.resources.limits import AdaptiveTimeouts
 from sidecar.base.system.sockets import host_to_call
 from sidecar.base.util.background import backoff, cancel_and_wait, fair_timeout
+from sidecar.host.agent_side import network
 from sidecar.host.agent_side.client import AgentSideClient
 from sidecar.host.agent_side.namespace import tcp_address
 from sidecar.relay.agent.address import AgentAddress, base_path
@@ -84,6 +85,16 @@ def _bases_near(path: str) -> list[str]:
 
 def _credentials(headers: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in headers.items() if CALLER_CREDENTIAL.search(name)}
+
+
+async def _listeners(side: AgentSideClient) -> set[tuple[str, int]]:
+    """Returns the agent's listeners. If it has its own network, also sets ``Namespace.sources``."""
+    if (namespace := side.namespace) is None:
+        return await side.ask_or(set(), side.tree.listeners)
+    found = await side.ask_or(set[tuple[str, int]](), network.listeners, side.tree)
+    source = await side.ask_or("", network.outer_address)
+    namespace.sources = {port: source for host, port in found if host == network.ANY}
+    return found
 
 
 def _port(url: str) -> str:
@@ -168,7 +179,7 @@ class Discovery:
 
     async def look_again(self, side: AgentSideClient, path: str, headers: Mapping[str, str]) -> Located | None:
         """Looks for the card of an agent that is served without one: near a client's path, or else everywhere."""
-        for origin in () if self._url else self._origins(await side.ask_or([], side.tree.listeners)):
+        for origin in () if self._url else self._origins(await _listeners(side)):
             if is_new := origin not in self.problems:
                 self._tried.clear()
             if is_new or not path:
@@ -243,6 +254,8 @@ class Discovery:
                 elif chosen := await self._choose(found, searches, may_wait=now - began < other_name_after_s):
                     if self._url and self._last is None:
                         self._owns_port = self._is_among(await side.ask(side.tree.listeners))
+                    if side.namespace is not None:
+                        await _listeners(side)
                     self._last = chosen
                     return chosen
         finally:
@@ -261,7 +274,7 @@ class Discovery:
     async def _candidates(self, side: AgentSideClient, *, may_wait: bool) -> list[str]:
         """Returns where to search. A restarted agent may take another port, if it finds its own still in use."""
         if not self._url:
-            return self._origins(await side.ask(side.tree.listeners))
+            return self._origins(await _listeners(side))
         if may_wait or not self._owns_port or self._is_among(listeners := await side.ask(side.tree.listeners)):
             return [self._url]
         parts = urlsplit(self._url)

@@ -12,6 +12,7 @@ import os
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack, suppress
+from ipaddress import ip_address
 from weakref import WeakSet
 
 from aiohappyeyeballs import AddrInfoType, start_connection
@@ -22,6 +23,7 @@ from sidecar.base.util.unix_sockets import BACKLOG
 
 NEXT_ADDRESS_S = 0.25  # RFC 8305, 5
 _COPY_BYTES = 64 << 10
+_BIND_ADDRESS_NO_PORT = 24  # see ip(7)
 
 
 class Namespace:
@@ -29,12 +31,16 @@ class Namespace:
 
     Args:
         requests: leads to the keeper's ``network.send_sockets``.
+
+    Attributes:
+        sources: for each port at which the agent serves its networks, the address from which to call it.
     """
 
     def __init__(self, requests: socket.socket) -> None:
         requests.setblocking(False)
         self._requests, self._asking, self._unanswered = requests, asyncio.Lock(), 0
         self._sockets = WeakSet[socket.socket]()
+        self.sources: dict[int, str] = {}
 
     async def new_socket(self, family: int) -> socket.socket:
         """Returns a TCP socket. Raises ``OSError``, which is a refusal if the keeper is gone."""
@@ -80,6 +86,22 @@ class Namespace:
         finally:
             for created in unused.values():
                 created.close()
+
+    async def connect_to_agent(
+        self, addresses: Sequence[AddrInfoType], prepare: Callable[[socket.socket], None] = lambda _: None
+    ) -> socket.socket:
+        """Like ``connect``, for a client's request. An agent that trusts loopback must not take it for its own."""
+
+        def bind(created: socket.socket) -> None:
+            prepare(created)
+            if source:
+                created.setsockopt(socket.IPPROTO_IP, _BIND_ADDRESS_NO_PORT, 1)
+                created.bind((source, 0))
+
+        host, port = addresses[0][4][:2]
+        if source := self.sources.get(port, "") if ip_address(host).is_loopback else "":
+            addresses = [tcp_address("127.0.0.1", port)]
+        return await self.connect(addresses, bind)
 
     async def listen(self, port: int) -> socket.socket:
         """Returns a listener at a port of the agent's loopback. Raises ``OSError``."""

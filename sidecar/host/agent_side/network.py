@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import socket
+import struct
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from pathlib import Path
@@ -11,9 +12,12 @@ from typing import NamedTuple
 
 from sidecar.base.system.links import Link, links
 from sidecar.base.system.sockets import Address
+from sidecar.base.util.host import set_tcp_options
 from sidecar.host.agent_side.tree import ProcessTree
 
+ANY = "0.0.0.0"  # noqa: S104 - compared, not bound
 _DOCKERS_RESOLVER = "127.0.0.11"
+_PROBE_S = 1.0
 
 
 class Route(NamedTuple):
@@ -74,8 +78,31 @@ def network_name(address: str) -> str:
     return ""
 
 
+def as_probe(created: socket.socket) -> None:
+    """Holds back the handshake's last packet and ends with a reset, so that the server accepts no connection."""
+    set_tcp_options(created, TCP_QUICKACK=0)
+    created.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+
+def listeners(tree: ProcessTree) -> set[tuple[str, int]]:
+    """Like ``tree.listeners``, with ``ANY`` for an IPv6 wildcard that takes IPv4 too, and else with loopback."""
+
+    def host_of(port: int) -> str:
+        with socket.socket() as probe:
+            as_probe(probe)
+            probe.settimeout(_PROBE_S)
+            return "::1" if probe.connect_ex(("127.0.0.1", port)) == errno.ECONNREFUSED else ANY
+
+    return {(host_of(port) if host == "::" else host, port) for host, port in tree.listeners()}
+
+
+def outer_address() -> str:
+    """Returns an IPv4 address of the agent's that is not loopback, or ""."""
+    addresses = (link.address.ip for link in links())
+    return next((str(address) for address in addresses if address.version == 4 and not address.is_loopback), "")
+
+
 def served_subnets(tree: ProcessTree, port: int | None) -> list[str]:
     """Returns the subnets from which other containers can call the agent's port."""
-    hosts = [ip_address(Address(host).plain().host) for host, at in tree.listeners() if at == port]
-    serves_all = any(host.is_unspecified for host in hosts)
-    return [str(link.address.network) for link in links() if serves_all or link.address.ip in hosts]
+    hosts = {Address(host).plain().host for host, at in listeners(tree) if at == port}
+    return [str(link.address.network) for link in links() if hosts & {ANY, str(link.address.ip)}]

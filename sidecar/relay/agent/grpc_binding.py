@@ -106,7 +106,7 @@ class GrpcBinding:
             raise ConnectionRefusedError
         host, _, port = self._target.rpartition(":")
         lookup = asyncio.get_running_loop().getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM)
-        return await namespace.connect(await lookup)
+        return await namespace.connect_to_agent(await lookup)
 
     async def call(self, operation: str, params: Json, headers: Mapping[str, str]) -> Json | RunEnd:
         """Makes a unary gRPC call and returns its result as JSON, or a ``RunEnd`` if it failed."""

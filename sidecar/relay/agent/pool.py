@@ -70,7 +70,7 @@ class Connector(aiohttp.TCPConnector):
             return await super()._wrap_create_connection(*args, addr_infos=addr_infos, req=req, **options)
         tls = {name: options[name] for name in ("ssl", "server_hostname")}
         try:
-            connection = await namespace.connect(addr_infos, self._prepare)
+            connection = await namespace.connect_to_agent(addr_infos, self._prepare)
             return await self._loop.create_connection(*args, sock=connection, **tls)
         except ssl.CertificateError as error:
             raise aiohttp.ClientConnectorCertificateError(req.connection_key, error) from error

@@ -21,13 +21,15 @@ from tests.integration.support.agents import RPC_PATH
 
 pytestmark = pytest.mark.usefixtures("launch")
 
+ADDRESS = "192.0.2.1"
 SDK_AGENT = [sys.executable, "-m", "tests.integration.support.agents", "--agent", "echo"]
 
 
 @pytest.fixture
 def apart():
-    """Runs a command in a network that has only loopback."""
-    before = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+    """Runs a command in a network without a way out."""
+    script = f'ip link set lo up && ip addr add {ADDRESS}/24 dev lo && exec "$@"'
+    before = ["unshare", "--map-root-user", "--net", "sh", "-c", script, "sh"]
     if not shutil.which("unshare") or subprocess.run([*before, "true"], check=False).returncode:
         pytest.skip("cannot create a network namespace")
     return before
@@ -63,6 +65,29 @@ async def test_an_agent_that_speaks_only_grpc_is_called(stage, apart):
             request, metadata=[("a2a-version", "1.0")], wait_for_ready=True
         )
     assert "hello" in answer.message.parts[0].text
+
+
+SHOWS_CALLER = """
+import http.server, json, socket, sys
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+        interface = {"url": "http://127.0.0.1/rpc", "protocolBinding": "JSONRPC", "protocolVersion": "1.0"}
+        card = {"name": "mirror", "supportedInterfaces": [interface], "capabilities": {}, "skills": []}
+        self.wfile.write((json.dumps(card) if "well-known" in self.path else self.client_address[0]).encode())
+
+http.server.ThreadingHTTPServer.address_family = socket.AF_INET6 if ":" in sys.argv[1] else socket.AF_INET
+http.server.ThreadingHTTPServer((sys.argv[1], 0), Handler).serve_forever()
+"""
+
+
+@pytest.mark.parametrize(("host", "caller"), [("0.0.0.0", ADDRESS), ("::", ADDRESS), ("127.0.0.1", "127.0.0.1")])
+async def test_a_client_passes_for_a_local_one_only_at_an_agent_on_loopback(stage, apart, host, caller):
+    sidecar = Attached(stage, [sys.executable, "-c", SHOWS_CALLER, host], before=apart)
+    await stage.ready()
+    assert (await stage.web.get(f"{sidecar.url}/caller")).text.removeprefix("::ffff:") == caller
 
 
 async def test_the_proxy_does_not_lead_to_the_sidecars_loopback(stage, agent, apart):

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-import struct
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -19,10 +18,9 @@ from aiohappyeyeballs import start_connection
 from sidecar.base.system.links import links
 from sidecar.base.util.background import fair_timeout, spawn
 from sidecar.base.util.caches import BoundedDict
-from sidecar.base.util.host import set_tcp_options
 from sidecar.host.agent_side.client import AgentSideClient
 from sidecar.host.agent_side.namespace import Namespace, tcp_address
-from sidecar.host.agent_side.network import Route, find_routes, network_name
+from sidecar.host.agent_side.network import Route, as_probe, find_routes, network_name
 from sidecar.recorder.proxy.messages import DialerFailed
 
 log = logging.getLogger(__name__)
@@ -67,7 +65,7 @@ class Router:
             async with self._lookups:
                 routes = await self._side.ask(find_routes, [host], port)
             addresses = [tcp_address(route.address, port) for route in routes]
-            with await self._namespace.connect(addresses, _as_probe):
+            with await self._namespace.connect(addresses, as_probe):
                 self._reachable[host, port] = True
 
     async def _connect(self, routes: list[Route], port: int, name: str) -> socket.socket:
@@ -76,7 +74,7 @@ class Router:
             return await self._namespace.connect(addresses)
         if all(map(_may_reach, routes)):
             began = time.monotonic()
-            with await self._namespace.connect(addresses, _as_probe) as probe:
+            with await self._namespace.connect(addresses, as_probe) as probe:
                 reached = tcp_address(probe.getpeername()[0], port)
             with suppress(OSError):
                 async with fair_timeout(SLOWER_S + 2 * (time.monotonic() - began)):
@@ -98,9 +96,3 @@ class Router:
 def _may_reach(route: Route) -> bool:
     """Outside a subnet of the agent's, one of its addresses may be another server's."""
     return not route.is_direct or any(str(link.address.network) == route.subnet for link in links())
-
-
-def _as_probe(created: socket.socket) -> None:
-    """Holds back the handshake's last packet and ends with a reset, so that the server accepts no connection."""
-    set_tcp_options(created, TCP_QUICKACK=0)
-    created.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
