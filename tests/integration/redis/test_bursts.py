@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from bridge.advice import COLLIDES
 from bridge.steps.kinds.redis import MOVED
 from bridge.steps.kinds.transaction import OTHER_DATABASE
 from sidecar.testing.processes import wait_for
@@ -178,5 +179,7 @@ async def test_a_store_that_has_lost_the_end_of_a_burst_needs_a_review(writer, l
         shutil.copy(f"{writer.file}.copy", writer.file)
     await local.kill_agent(seen)
 
-    assert (MOVED if store == "redis" else OTHER_DATABASE) in json.dumps(await writer.review(seen))
+    # A burst's writes count as lost together, so the first of them may meet its own row.
+    causes, review = [MOVED] if store == "redis" else [OTHER_DATABASE, COLLIDES], await writer.review(seen)
+    assert any(cause in json.dumps(review) for cause in causes), review
     assert len(shop.seen) == 1

@@ -31,6 +31,11 @@ async def blocked_task(local, server, shop, language):
         await test_node.start(local, test_node.preload_of(local, server, server.url))
         seen = test_node.send(local, shop, "task", BLOCKED[language])
     await wait_for(lambda: "cmd=brpop" in server("CLIENT", "LIST") and seen.task_id, SLOW_S)
+
+    async def has_closed_its_burst():
+        return not (await local.stage.handoff(seen.task_id)).calls.bursts
+
+    await wait_for(has_closed_its_burst, SLOW_S)
     return seen
 
 
