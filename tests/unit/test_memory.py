@@ -50,6 +50,8 @@ async def test_a_request_larger_than_the_budget_is_served_alone_or_with_small_on
 )
 def test_one_wide_character_raises_the_estimate_for_its_whole_text(character, copies):
     assert memory.json_cost(b'"%b%b"' % (character, b"x" * MIB), 6) // MIB == copies
+    text = b'"%b%b"' % (b"x" * (MIB - 2), character)  # an escape's backslash ends a stretch of the search
+    assert memory.json_cost(text, 6) // MIB == copies
 
 
 async def test_an_inner_reservation_does_not_wait_for_its_outer_one(process):

@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 
 from tests.integration.conversations.conftest import notices, said
+from tests.integration.local.conftest import SLOW_S
 from tests.matrix import matrix
 
 
@@ -112,3 +113,16 @@ async def test_a_task_whose_agent_dies_after_completing_it_runs_again_only_if_th
         await talk.sidecar.noted("start", 2)
         assert ((await talk.in_review(seen.task_id))["reason"], talk.heard()) == ("unread_result", [])
     assert (len(talk.calls), talk.mails) == (1, bool(effect))
+
+
+async def test_a_turn_that_is_erased_while_the_one_before_it_is_replayed_does_not_reach_the_agent(talk):
+    await talk.begin()
+    await talk.say("tea pause")
+    erased = await talk.say("cake")
+    await talk.kill()
+    seen = talk.stage.send(talk.sidecar, "bill", contextId="c")
+    await talk.sidecar.noted("pause")
+    await talk.command("erase", erased["id"], "--yes", "--control-port", str(talk.sidecar.control_port))
+    talk.stage.go()
+    await seen.ended(SLOW_S)
+    assert talk.heard() == ["tea", "bill"]
