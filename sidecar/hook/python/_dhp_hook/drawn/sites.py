@@ -110,18 +110,15 @@ def _parsed(file: str) -> tuple[list[Any], list[Statement]]:
 
 
 def _tree(source: bytes, file: str) -> ast.Module:
-    """Before Python 3.11.8, a parse fails if the garbage collector lets another thread parse in the meantime."""
-    try:
-        return ast.parse(source, file)
-    except SystemError:
-        with runs.lock:
-            collects = gc.isenabled()
-            gc.disable()
-            try:
-                return ast.parse(source, file)
-            finally:
-                if collects:
-                    gc.enable()
+    """Collections double the time of a parse. Before Python 3.11.8, one also fails it if another thread parses."""
+    with runs.lock:
+        collects = gc.isenabled()
+        gc.disable()
+        try:
+            return ast.parse(source, file)
+        finally:
+            if collects:
+                gc.enable()
 
 
 def _statements(node: Any, parents: tuple[Any, ...]) -> Iterator[Statement]:
