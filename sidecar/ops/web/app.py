@@ -340,8 +340,11 @@ class Console:
     async def _login_page(self, request: Request) -> Page | Response:
         if (refusal := self._refusal(request)) is None:
             return RedirectResponse(PREFIX, HTTPStatus.SEE_OTHER)
-        problem = _LINK_REFUSED if "refused" in request.query_params else ""
-        return Page("login", {"next": PREFIX, "problem": problem}) if refusal.template == "login" else refusal
+        if refusal.template != "login":
+            return refusal
+        if "refused" in request.query_params:
+            return Page("login", {"next": PREFIX, "problem": _LINK_REFUSED}, HTTPStatus.UNAUTHORIZED)
+        return Page("login", {"next": PREFIX, "problem": ""})
 
     async def _log_in(self, request: Request) -> Page | Response:
         form = request.state.form
