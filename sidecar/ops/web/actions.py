@@ -17,6 +17,7 @@ from bridge.lifecycle.work import PRINCIPAL
 from sidecar.base.errors import BadInput, ConfigError, OrderRefused, SidecarError
 from sidecar.base.ports import StoreInspector
 from sidecar.base.records import Json, TaskOrder
+from sidecar.base.util.background import spawn
 from sidecar.base.util.caches import BoundedDict
 from sidecar.base.util.command_line import REASON_MAX, visible
 from sidecar.ops.answers import answer_of
@@ -127,7 +128,7 @@ class Submissions:
             results = await asyncio.shield(first)
             if any(result.outcome == "done" for result in results) and not await self._asks_again(orders[0]):
                 return results
-        self._known[key] = work = asyncio.create_task(carry_out(orders, self._deps, self._store))
+        self._known[key] = work = spawn(carry_out(orders, self._deps, self._store))
         return await asyncio.shield(work)
 
     async def _asks_again(self, order: TaskOrder) -> bool:
