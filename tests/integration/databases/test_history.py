@@ -151,7 +151,6 @@ async def test_a_copy_does_not_run_again_after_a_replayed_truncate(tasks, server
     assert ("TRUNCATE orders" in effect["use"], len(server.items)) == (True, 2)
     server.query("TRUNCATE orders")
     await tasks.resolve(seen, "--not-done", effect["step"])
-    await tasks.allow_repeat(seen)
     assert (await tasks.result(seen), len(server.items)) == ("None", 2)
 
 
