@@ -45,7 +45,7 @@ def together(reviews: Iterable[Mark | None], earlier: Mark | None = None) -> dic
 
     Args:
         reviews: the bodies. The first gives the reason, and wins if two ask about the same step.
-        earlier: the review that has let the stopped run begin. The repeats that it has allowed are not asked about
+        earlier: the review that was answered before the stopped run. The repeats it allowed are not asked about
             again, but listed as ``allowed``.
     """
     found, marks = [*filter(None, reviews)], dict[str, Mark]()
@@ -99,7 +99,7 @@ def resolution(
     conditions = {step for step, mark in reviewed.items() if is_condition(review, mark)}
     if refused := sorted(conditions & done.keys()):
         raise Unsettled(refused, "about no effect, and so cannot be done")
-    if conditions == reviewed.keys():  # as for one of them, the order to go on says it all
+    if conditions == reviewed.keys():  # without effects, the order to resolve accepts every condition
         not_done = not_done | conditions
     if both := sorted(not_done & done.keys()):
         raise Unsettled(both, "marked as both done and not done")

@@ -85,7 +85,7 @@ def as_probe(created: socket.socket) -> None:
 
 
 def listeners(tree: ProcessTree) -> set[tuple[str, int]]:
-    """Like ``tree.listeners``, with ``ANY`` for an IPv6 wildcard that takes IPv4 too, and else with loopback."""
+    """Like ``tree.listeners``. An IPv6 wildcard becomes ``ANY`` if it accepts IPv4 too, and ``::1`` if not."""
 
     def host_of(port: int) -> str:
         with socket.socket() as probe:

@@ -4,15 +4,15 @@ The hook opens a connection to the ``channel`` for each burst, and sends these l
 
 | members after ``burst``, its id | meaning |
 |---|---|
-| none | the run's next write asks as usual, and names this burst |
+| none | the first line. The run's next write waits for the sidecar as usual, and names this burst |
 | ``begin``, a number, and ``request`` | this write is about to be sent |
 | ``end``, that number, and ``report`` | its outcome. If the channel does not take it, it goes to ``/.dhp/burst`` |
-| ``reads`` | that request of ``kinds.transactions`` |
+| ``reads`` | a ``reads`` request, as described in ``kinds.transactions`` |
 
-The write that asks marks the burst as open, in its intent. For ``LASTS_S`` from its request, the hook may then
-write to the same target without asking. Each such write becomes an ordinary step, so a re-run knows no bursts.
+The intent of the write that waits marks the burst as open. For ``LASTS_S`` from that request, the hook may write
+to the same target without asking. Each such write is journalled as an ordinary step, and replayed like one.
 The sidecar closes a burst by shutting its connection, reading the rest, and appending a ``burst`` entry. A journal
-without that entry may lack writes, and so asks for a review before a re-run.
+without that entry may lack writes, so its task needs a review before a re-run.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class _Burst:
     """One burst.
 
     Attributes:
-        opener: the last write that has asked, or None.
+        opener: the last write that has opened or prolonged it; None before the first.
         steps: the writes without an outcome, by the hook's numbers.
         is_whole: every line has been journalled.
     """
@@ -99,14 +99,15 @@ class Bursts:
         self.path: Callable[[], str] = str
 
     def join(self, step: OpenStep, intent: Json, asked: Mapping[str, object], target: Target) -> Json:
-        """Marks the burst that a write names as open, if it may be. Returns the members for the hook's ``go``."""
+        """Marks the burst that a write names as open, if that is safe. Returns members for the hook's ``go``."""
         run, burst = step.run, self._open.get(str(asked.get("burst")))
         if not (_KEEPS_LINES and asked["token"] == run.token and self._has_nothing_to_check(step)):
             return {}
         if burst is None:
             return {"channel": self.path()}
         if burst.opener is None:
-            # The order of two connections' lines is not known. No entry may be appended before this intent.
+            # A run has one burst at a time, because the order of two connections' lines is not known. Closing the
+            # other here would append entries, and this intent already has its position.
             if run.calls.close_burst is not None:
                 return {}
             run.calls.close_burst = burst.sender.shut

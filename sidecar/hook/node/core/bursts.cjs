@@ -5,7 +5,7 @@
 const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
 
-/** So many writes within that time open a burst, which then lasts as long. A slower run never has one in doubt. */
+/** `WRITES_MIN` writes within `LASTS_MS` open a burst for `LASTS_MS`. Slower runs risk no review for one. */
 const [LASTS_MS, WRITES_MIN] = [100, 4];
 const LINE_BYTES_MAX = 32 << 10;
 const PROCESS = require('node:crypto').randomBytes(6).toString('hex');
@@ -29,7 +29,7 @@ class Bursts {
     return this.#times[WRITES_MIN - 1];
   }
 
-  /** Returns the members for the request of a write that waits. They may ask for a burst. */
+  /** Counts a request that waits for the sidecar. Returns the members that ask for a burst, or {}. */
   ask() {
     const askedAt = this.#noteWrite();
     if (!this.#path || askedAt > this.#times[0] + LASTS_MS) return {};

@@ -11,7 +11,7 @@ from . import proxy, runs
 from .lazy import Any
 
 LASTS_S, WRITES_MIN = 0.1, 4
-"""So many writes within that time open a burst, which then lasts as long. A slower run never has one in doubt."""
+"""``WRITES_MIN`` writes within ``LASTS_S`` open a burst for ``LASTS_S``. Slower runs risk no review for one."""
 LINE_BYTES_MAX = 32 << 10
 
 _encode = json.JSONEncoder(check_circular=False, separators=(",", ":")).encode
@@ -33,7 +33,7 @@ class Bursts:
         return now
 
     def ask(self) -> dict[str, Any]:
-        """Returns the members for the request of a write that waits. They may ask for a burst."""
+        """Counts a request that waits for the sidecar. Returns the members that ask for a burst, or {}."""
         now = self._note_write()
         for other in [other for other in _connected.copy() if now > other._times[-1] + LASTS_S]:
             other.close()
@@ -80,7 +80,7 @@ class Bursts:
         return has_file and self._tell({"reads": request})
 
     def _tell(self, members: dict[str, Any], name: str = "") -> bool:
-        """Returns whether the open burst, which may have to have a name, has taken a line."""
+        """Sends a line, and returns whether it was taken. With a ``name``, only that burst may take it."""
         name = name or self._name
         line = _encode({"burst": name, **members}).encode()
         with self._lock:
@@ -104,7 +104,7 @@ class Bursts:
 
 
 def of(run: runs.Run) -> Bursts:
-    """Returns a run's."""
+    """Returns a run's ``Bursts``, which is created at the first use."""
     with runs.lock:
         found: Bursts = run.bursts or Bursts()
         run.bursts = found

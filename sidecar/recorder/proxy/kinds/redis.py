@@ -385,7 +385,7 @@ class RedisCall(FunctionCall):
     # --- Bursts. -------------------------------------------------------------------------------------------------
 
     def on_sent(self, live: LiveStep, intent: Json) -> None:
-        """See ``Performer.on_sent``. A progress message says nothing about the target's other writes."""
+        """See ``Performer.on_sent``. A progress message opens no burst: unlike other writes, it may repeat."""
         step = live.step
         if step.call.effect and not self.MAY_BE_NEW:
             target = Target(partial(self._request_in_burst, step, self._server))

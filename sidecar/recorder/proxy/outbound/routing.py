@@ -26,7 +26,7 @@ from sidecar.recorder.proxy.messages import DialerFailed
 log = logging.getLogger(__name__)
 
 SLOWER_S = 0.5
-"""An engine drops packets between its networks. So the sidecar waits only this much longer than the agent has."""
+"""Added to twice the probe's time, the timeout of the sidecar's own attempt. Engines drop packets silently."""
 LOOKUPS_MAX = 16
 """Half of the keeper's threads, so that a silent name server does not hold up its other work."""
 SERVERS_MAX = 256
@@ -94,5 +94,5 @@ class Router:
 
 
 def _may_reach(route: Route) -> bool:
-    """Outside a subnet of the agent's, one of its addresses may be another server's."""
+    """False for a server in a subnet that only the agent is in: here, its address may be another server's."""
     return not route.is_direct or any(str(link.address.network) == route.subnet for link in links())
