@@ -31,6 +31,7 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.resume.bookkeeping import covers_database, covers_file, private_directories
 from bridge.resume.loops import TaskLoops
 from bridge.resume.plan import REPEATED, TaskWork, review_of
+from bridge.review import PLACES_MAX
 
 PROTECTED, PROTECTED_EXCEPT, NOT_OBSERVED = "protected", "protected_except", "not_observed"
 REPLAY, RESUME, REVIEW, REPEAT = "replay", "resume", "review", "repeat"
@@ -61,7 +62,6 @@ LATE_USE_KEY: Final = "late-use/"
 LATE_TASK_KEY: Final = "late-task/"
 """Before a task's id, it names the stored time of the last effect for that task after its end."""
 _LATE_USE: Final = "the agent has had an effect after the end of a task, perhaps of this one"
-_NAMED_MAX: Final = 20
 _HEADLINES: Final = {
     PROTECTED: "protected",
     PROTECTED_EXCEPT: "protected, except for these, which a re-run repeats:",
@@ -160,8 +160,8 @@ def remedy(use: Use) -> str:
 
 def in_words(uses: Sequence[Use]) -> str:
     """Returns some uses as the predicate of a sentence about the agent."""
-    more = f", and {len(uses) - _NAMED_MAX} more" * (len(uses) > _NAMED_MAX)
-    return ", ".join(map(" ".join, uses[:_NAMED_MAX])) + more
+    more = f", and {len(uses) - PLACES_MAX} more" * (len(uses) > PLACES_MAX)
+    return ", ".join(map(" ".join, uses[:PLACES_MAX])) + more
 
 
 def review_of_repeats(
@@ -377,7 +377,7 @@ def review_before_rerun(handoff: Handoff, repeatable: Sequence[str], *, is_asked
     has_gap = coverage.has_unreviewed_gap or coverage.is_unconfirmed
     if not (uses or has_gap):
         return None
-    review = {"reason": UNRECORDED, "use": in_words(uses), "places": [name for _, name in uses[:_NAMED_MAX]]}
+    review = {"reason": UNRECORDED, "use": in_words(uses), "places": [name for _, name in uses[:PLACES_MAX]]}
     return described(review | ({"unobserved": True} if has_gap else {}))
 
 

@@ -27,6 +27,8 @@ DONE: Final = "done"
 UNKNOWN: Final = "unknown"
 NOT_DONE: Final = "not_done"
 """A phase that only an operator records; an agent that knows an effect did not happen simply continues."""
+PLACES_MAX: Final = 20
+"""How many ``places`` a review names. A list of this length may be cut."""
 _HEADER_NAME: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 _FRAMING: Final = ("content-length", "content-encoding", "transfer-encoding", "connection")
 
@@ -75,7 +77,7 @@ def questions(review: Mark) -> list[Mark]:
 
 def _is_covered(mark: Mark, earlier: Mark) -> bool:
     is_alike = "places" in earlier and ("unobserved" in earlier or "unobserved" not in mark)
-    return is_alike and {*mark["places"]} <= {*earlier["places"]}
+    return is_alike and len(mark["places"]) < PLACES_MAX and {*mark["places"]} <= {*earlier["places"]}
 
 
 def resolution(

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from bridge.calls.stored.ledger import BURST, CallPhase
+from bridge.calls.stored.ledger import IN_BURST, CallPhase
 from bridge.entries import BoundBody
 from bridge.lifecycle import answered
 from bridge.step_kinds import StepKind
@@ -162,7 +162,7 @@ class Coverage:
     def on_resolved(self, question: Mapping[str, Any]) -> None:
         """Applies a question's answer. A review of a run without a sign has come before its message."""
         self.is_unconfirmed = False
-        if question.get("reason") == UNRECORDED and question.get("cause") != BURST:
+        if question.get("reason") == UNRECORDED and question.get("cause") != IN_BURST:
             self.has_gap |= "unobserved" in question
             self.unreviewed, self.has_unreviewed_gap = set(), False
 

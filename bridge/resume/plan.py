@@ -29,12 +29,12 @@ from bridge.resume import bookkeeping
 from bridge.resume.draws import renumbered
 from bridge.resume.loops import Loop, ModelCall, TaskLoops
 from bridge.resume.losses import fills_cart, only_reads
+from bridge.review import PLACES_MAX
 from bridge.step_kinds import StepKind, database_of
 
 RESTARTS_MAX: Final = 2
 """How often a task starts again because a re-run has diverged, before it needs a review."""
 TURNED_AWAY_MAX: Final = 3
-_NAMED_MAX: Final = 20
 _DRIVER: Final = "the driver "
 REPEATED: Final = "repeat"
 """The cause of a review of ``uses_outside_rounds``."""
@@ -91,7 +91,7 @@ def resume_entry(run: int, **members: object) -> Json:
 
 def review_of(uses: Iterable[Use], cause: str) -> Json:
     """Returns the review of a re-run that would repeat some uses. ``cause`` names a case in ``bridge.advice``."""
-    named = [*dict.fromkeys(uses)][:_NAMED_MAX]
+    named = [*dict.fromkeys(uses)][:PLACES_MAX]
     words = ", ".join(map(" ".join, named))
     return described({"reason": UNRECORDED, "use": words, "places": [name for _, name in named], "cause": cause})
 

@@ -80,7 +80,7 @@ SECRET_SHARED: Final = "secret_shared"  # noqa: S105
 """The reason and the step of such a review if the secret was replayed to another task."""
 STORED_SESSION: Final = "stored_session"
 """The reason of a review of a framework's session that cannot be set back, and its only step."""
-BURST: Final = "burst"
+IN_BURST: Final = "burst"
 """The cause of a review of the writes that a sidecar's death may have kept from the journal."""
 FILES_TARGET: Final = "--workspace"
 """Stands for the files among the targets that a sidecar must record to run a task again."""
@@ -456,7 +456,7 @@ class CallLedger:
             self.unattributed.pop(each["step"], None)
         if NOT_RECORDED_HERE in reasons:
             self.affected.clear()
-        if BURST in reasons:
+        if IN_BURST in reasons:
             self.bursts.clear()
         self._asked, self._is_planned = [], False
 
@@ -482,7 +482,7 @@ class CallLedger:
         reviews += self._asked
         if rerun and (targets := sorted(set[str]().union(*self.bursts.values()))):
             use = f"wrote to {', '.join(targets)}"
-            reviews.append(described({"reason": "unrecorded", "cause": BURST, "use": use, "places": targets}))
+            reviews.append(described({"reason": "unrecorded", "cause": IN_BURST, "use": use, "places": targets}))
         if rerun and (targets := sorted(each for each in self.affected if not records(each))):
             review = described({"reason": NOT_RECORDED_HERE})
             reviews.append(review | {"detail": f"{review['detail']} ({', '.join(targets)})"})

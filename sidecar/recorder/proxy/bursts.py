@@ -7,6 +7,7 @@ The hook opens a connection to the ``channel`` for each burst, and sends these l
 | none | the first line. The run's next write waits for the sidecar as usual, and names this burst |
 | ``begin``, a number, and ``request`` | this write is about to be sent |
 | ``end``, that number, and ``report`` | its outcome. If the channel does not take it, it goes to ``/.dhp/burst`` |
+| the same with ``is_early`` | its reply, which stands for the outcome if the agent dies before that |
 | ``reads`` | a ``reads`` request, as described in ``kinds.transactions`` |
 
 The intent of the write that waits marks the burst as open. For ``LASTS_S`` from that request, the hook may write
@@ -68,6 +69,8 @@ class _Burst:
     Attributes:
         opener: the last write that has opened or prolonged it; None before the first.
         steps: the writes without an outcome, by the hook's numbers.
+        replies: the early reports of some of them.
+        has_expired: its time has ended it, so its hook may be about to report an outcome.
         is_whole: every line has been journalled.
     """
 
@@ -77,12 +80,17 @@ class _Burst:
         self.targets: dict[str, Target] = {}
         self.calls: dict[str, list[int]] = {}
         self.steps: dict[int, LiveStep] = {}
-        self.is_whole = True
-        self.timer = asyncio.get_running_loop().call_later(LASTS_S, sender.shut)
+        self.replies: dict[int, Json] = {}
+        self.has_expired, self.is_whole = False, True
+        self.timer = asyncio.get_running_loop().call_later(LASTS_S, self._expire)
 
     def prolong(self) -> None:
         self.timer.cancel()
-        self.timer = asyncio.get_running_loop().call_later(LASTS_S, self.sender.shut)
+        self.timer = asyncio.get_running_loop().call_later(LASTS_S, self._expire)
+
+    def _expire(self) -> None:
+        self.has_expired = True
+        self.sender.shut()
 
 
 class Bursts:
@@ -139,14 +147,17 @@ class Bursts:
             sender.on_end = partial(self._end, burst)
             sender.follow()
         elif burst is not None and (opener := burst.opener) is not None and opener.run.journal is not None:
-            try:
-                with opener.run.journal.gathering():
-                    for line in lines:
-                        self._journal(burst, opener, json.loads(line))
-            except CallRefused:  # the run is lost
-                burst.is_whole = False
-            except Exception:
-                burst.is_whole = False
+            with opener.run.journal.gathering():
+                for line in lines:
+                    self._take_line(burst, opener, json.loads(line))
+
+    def _take_line(self, burst: _Burst, opener: OpenStep, members: Json) -> None:
+        try:
+            self._journal(burst, opener, members)
+        except Exception as error:
+            burst.is_whole = False
+            asyncio.get_running_loop().call_soon(burst.sender.shut)
+            if not isinstance(error, CallRefused):  # otherwise the run is lost
                 log.exception("task %s: a write of a burst cannot be journalled", opener.run.task)
 
     def _journal(self, burst: _Burst, opener: OpenStep, members: Json) -> None:
@@ -155,8 +166,14 @@ class Bursts:
             live = self._begin(burst, opener, burst.targets[target].request_of(members["request"]))
             burst.steps[members["begin"]] = live
             burst.calls.setdefault(target, []).append(live.recording.call)
-        elif "end" in members:
+        elif "is_early" in members:
+            burst.replies[members["end"]] = members["report"]
+        elif members.get("end") in burst.steps:
             live = burst.steps.pop(members["end"])
+            burst.replies.pop(members["end"], None)
+            if not burst.steps:
+                self._unfinished.pop(burst.name, None)
+            live.stop_waiting()
             assert isinstance(live.step.performer, LocalPerformer)
             live.step.performer.note_report(live, members["report"])
         elif "reads" in members:
@@ -179,6 +196,8 @@ class Bursts:
         if burst.opener is None:
             return
         burst.opener.run.calls.close_burst = None
+        for number, report in () if burst.has_expired else [*burst.replies.items()]:
+            self._take_line(burst, burst.opener, {"end": number, "report": report})
         for live in burst.steps.values():
             self._unfinished[burst.name] = burst
             asyncio.get_running_loop().call_later(OUTCOME_WAIT_S, live.stop_waiting)

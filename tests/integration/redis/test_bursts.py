@@ -33,6 +33,10 @@ def write():
     seen.append([r.incr("count"), r.pipeline().rpush("list", text).hset("hash", text, 1).execute(), insert(text)])
     seen.append(db.execute("SELECT max(id), count(*) FROM notes").fetchone())
 def stumble(): seen.extend([attempt(lambda: r.incr("list")), insert("once"), attempt(lambda: insert("once"))])
+def fan_out():
+    pipe = r.pipeline(transaction=False)
+    for number in range(1100): pipe.incr(number)
+    seen.append(sum(pipe.execute()))
 def store_key(): r.hset("hash", "api_key", KEY); insert(KEY)
 def leave_child(): IS_RESTARTED or os.fork() or (time.sleep(5), os._exit(0))
 def copy(): IS_RESTARTED or shutil.copy(FILE, FILE + ".copy")
@@ -58,6 +62,9 @@ export default async (note, hold, isRestarted) => {
   };
   const stumble = async () => {
     seen.push(await attempt(() => r.incr('list')), insert('once'), await attempt(() => insert('once')));
+  };
+  const fan_out = async () => {
+    seen.push((await r.pipeline(Array.from({ length: 1100 }, (_, key) => ['incr', key])).exec()).length);
   };
   const store_key = async () => [await r.hset('hash', 'api_key', KEY), insert(KEY)];
   const leave_child = () => {};
@@ -119,7 +126,9 @@ def writer(request, local, server, shop):
 
 async def test_a_kill_of_the_agent_right_after_a_burst_loses_nothing(writer, local, shop):
     half = f"repeat({WRITES // 2})"
-    seen = await writer.send(half, "stumble()", half, "store_key()", "leave_child()", "die()", "pay()")
+    seen = await writer.send(
+        half, "stumble()", half, "fan_out()", "store_key()", "leave_child()", "die()", "pay()"
+    )
     await local.result(seen)
 
     first, second = local.noted("seen")

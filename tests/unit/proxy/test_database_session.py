@@ -13,7 +13,7 @@ async def test_a_cancelled_commit_may_be_withdrawn_after_its_refusal():
     for request in ({"op": "commit", "token": "stopped", "target": "db"}, {"unsent": True}):
         reader.feed_data(json.dumps(request).encode() + b"\n")
     reader.feed_eof()
-    recorder = AsyncMock(attribution=AsyncMock(is_over=AsyncMock(side_effect=fenced())))
+    recorder = AsyncMock(steps=MagicMock(), attribution=AsyncMock(is_over=AsyncMock(side_effect=fenced())))
 
     await DatabaseSession(None, recorder, (reader, writer)).serve()
 

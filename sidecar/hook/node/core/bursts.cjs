@@ -22,18 +22,18 @@ class Bursts {
   /** @type {Map<string, { end: number, go: any }>} By target. */
   #permits = new Map();
   /** The times of the last writes. */
-  #times = Array(WRITES_MIN).fill(-Infinity);
+  #times = Array(WRITES_MIN - 1).fill(-Infinity);
 
   #noteWrite() {
     this.#times = [...this.#times.slice(1), now()];
-    return this.#times[WRITES_MIN - 1];
   }
 
-  /** Counts a request that waits for the sidecar. Returns the members that ask for a burst, or {}. */
+  /** Returns the members with which a request that waits asks for a burst, or {}. */
   ask() {
-    const askedAt = this.#noteWrite();
+    const askedAt = now();
     if (!this.#path || askedAt > this.#times[0] + LASTS_MS) return {};
     if (!this.#tell({})) {
+      this.#close();
       this.#channel = runs.using(null, () => proxy.connectChannel(this.#path));
       this.#name = `${PROCESS}.${(numbered += 1)}`;
       this.#tell({});
@@ -43,7 +43,9 @@ class Bursts {
 
   /** Takes the sidecar's answer to such a request. @param {string} target @param {any} request @param {any} go */
   noteGo(target, request, go) {
-    this.#path = go.channel ?? '';
+    if (!('channel' in go)) return; // it is no write that a burst could take
+    this.#path = go.channel;
+    this.#noteWrite();
     if (go.burst && request.burst === this.#name) this.#permits.set(target, { end: request.asked_at + LASTS_MS, go });
   }
 
@@ -59,6 +61,14 @@ class Bursts {
     if (!(this.permit(target) && this.#tell({ begin: number, request }))) return undefined;
     this.#noteWrite();
     return { burst: this.#name, end: number };
+  }
+
+  /**
+   * Reports a write's reply ahead of its `end`, so that a kill in between does not lose it.
+   * @param {{ burst: string }} mark @param {object} report
+   */
+  noteReply(mark, report) {
+    if (mark.burst === this.#name) this.#tell({ ...mark, report, is_early: true });
   }
 
   /**
@@ -88,7 +98,7 @@ class Bursts {
 
   #close() {
     this.#channel?.socket.destroy();
-    this.#channel = undefined;
+    [this.#channel, this.#name] = [undefined, ''];
     this.#permits.clear();
   }
 }

@@ -372,6 +372,7 @@ class Connection {
       const live = await runs.using(null, send);
       [report, hasFailed] = [this.#outcomeOf(live), live.some((each) => each instanceof Error)];
       if (probes.length && 'replies' in report && !this.#isInMulti) {
+        bursts.noteReply(mark, report);
         const states = await runs.using(null, () => this.#driver.ask(probes));
         report = { ...report, states: this.#outcomeOf(states).replies };
       }

@@ -26,21 +26,21 @@ class Bursts:
         self._lock, self._path, self._name = allocate_lock(), "", ""
         self._channel: proxy.Channel | None = None
         self._permits: dict[str, tuple[float, dict[str, Any]]] = {}  # by target: its end, and the sidecar's ``go``
-        self._times = [-LASTS_S] * WRITES_MIN  # of the last writes
+        self._times = [-LASTS_S] * (WRITES_MIN - 1)  # of the last writes
 
-    def _note_write(self) -> float:
-        self._times = [*self._times[1:], now := runs.monotonic()]
-        return now
+    def _note_write(self) -> None:
+        self._times = [*self._times[1:], runs.monotonic()]
 
     def ask(self) -> dict[str, Any]:
-        """Counts a request that waits for the sidecar. Returns the members that ask for a burst, or {}."""
-        now = self._note_write()
+        """Returns the members with which a request that waits asks for a burst, or {}."""
+        now = runs.monotonic()
         for other in [other for other in _connected.copy() if now > other._times[-1] + LASTS_S]:
             other.close()
         if not self._path or now > self._times[0] + LASTS_S:
             return {}
         if not self._tell({}):
             with self._lock:
+                self._close()
                 self._channel, self._name = proxy.Channel(self._path), runs.ORIGINALS[0](8).hex()
             _connected.add(self)
             self._tell({})
@@ -48,7 +48,10 @@ class Bursts:
 
     def note_go(self, target: str, request: dict[str, Any], go: dict[str, Any]) -> None:
         """Takes the sidecar's answer to such a request."""
-        self._path = go.get("channel", "")
+        if "channel" not in go:  # it is no write that a burst could take
+            return
+        self._path = go["channel"]
+        self._note_write()
         with self._lock:
             if "burst" in go and request["burst"] == self._name:
                 self._permits[target] = request["asked_at"] + LASTS_S, go
@@ -65,6 +68,10 @@ class Bursts:
             return None
         self._note_write()
         return {"burst": name, "end": number}
+
+    def note_reply(self, mark: dict[str, Any], report: dict[str, Any]) -> None:
+        """Reports a write's reply ahead of its ``end``, so that a kill in between does not lose it."""
+        self._tell(mark | {"report": report, "is_early": True}, mark["burst"])
 
     def end(self, mark: dict[str, Any], report: dict[str, Any], *, has_failed: bool) -> None:
         """Reports a write's outcome. The sidecar must decide about a retry, so a failure ends the burst."""
@@ -99,7 +106,7 @@ class Bursts:
     def _close(self) -> None:
         if self._channel is not None:
             self._channel.close()
-        self._channel, self._permits = None, {}
+        self._channel, self._name, self._permits = None, "", {}
         _connected.discard(self)
 
 

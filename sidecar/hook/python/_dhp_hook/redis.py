@@ -245,6 +245,7 @@ class Exchange(Conversation):
             outcome: dict[str, Any] = await send(None)
             report = {**outcome}
             if probe and "replies" in outcome:
+                self._bursts.note_reply(mark, report)
                 keys = {str(each[1]): each[1] for each in self._inner()}
                 report["states"] = (await send([[*probe, key] for key in keys.values()])).get("replies", ())
             return outcome

@@ -374,7 +374,7 @@ class RedisCall(FunctionCall):
             earlier.forget(database, (key for own_keys in self._keys for key in own_keys))
         if (written := self._written_keys(outcome)) is None:
             return members
-        states = (redis.state_of(reply, step.env.clock.wall_ms()) for reply in replies)
+        states = (redis.state_of(reply, step.env.clock.wall_ms()) for reply in replies[: len(written)])
         keys = [
             [key, state and [*state._replace(trend=trend)]] for (key, trend), state in zip_longest(written, states)
         ]
