@@ -109,7 +109,7 @@ class Bursts:
     def join(self, step: OpenStep, intent: Json, asked: Mapping[str, object], target: Target) -> Json:
         """Marks the burst that a write names as open, if that is safe. Returns members for the hook's ``go``."""
         run, burst = step.run, self._open.get(str(asked.get("burst")))
-        if not (_KEEPS_LINES and asked["token"] == run.token and self._has_nothing_to_check(step)):
+        if not (_KEEPS_LINES and asked.get("token") == run.token and self._has_nothing_to_check(step)):
             return {}
         if burst is None:
             return {"channel": self.path()}
@@ -158,7 +158,8 @@ class Bursts:
             burst.is_whole = False
             asyncio.get_running_loop().call_soon(burst.sender.shut)
             if not isinstance(error, CallRefused):  # otherwise the run is lost
-                log.exception("task %s: a write of a burst cannot be journalled", opener.run.task)
+                task, text = opener.run.task, "task %s: a write of a burst cannot be journalled"
+                log.exception(text, task, extra={"task": task, "fence": 0})
 
     def _journal(self, burst: _Burst, opener: OpenStep, members: Json) -> None:
         if "begin" in members:

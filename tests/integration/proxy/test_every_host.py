@@ -70,7 +70,8 @@ class CompanyProxy(Handler):
 class Notes:
     def __init__(self):
         self.calls, self.idle, self.replays = [], False, False
-        self.attribution = self.gate = self.connections = self.steps = self
+        self.attribution = self.gate = self.connections = self.steps = self.bursts = self
+        self.record_readings = self.take = None  # no hook writes to the channel
 
     async def handle(self, request, send, reply):
         self.calls.append(request)
@@ -81,6 +82,9 @@ class Notes:
 
     def refuses_local_port(self, target, label):
         return False
+
+    def close_all(self):
+        pass
 
     def runs_of(self, token):
         return []

@@ -51,7 +51,7 @@ REVIEWS = {
     "unrecorded/unobserved": {"reason": "unrecorded", "use": "", "places": [], "unobserved": True},
     **{
         f"unrecorded/{cause}": {"reason": "unrecorded", "use": "used a:1", "places": ["a:1"], "cause": cause}
-        for cause in ("cut", "signed", "missing", "undone", "memory", "placeless")
+        for cause in ("cut", "signed", "missing", "undone", "memory", "placeless", "burst")
     },
     "stored_session/shared": review("stored_session", shared=True),
     "secret_reused/unchecked": review("secret_reused", "wrote /a", unchecked=True),
