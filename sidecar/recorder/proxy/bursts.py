@@ -109,7 +109,9 @@ class Bursts:
     def join(self, step: OpenStep, intent: Json, asked: Mapping[str, object], target: Target) -> Json:
         """Marks the burst that a write names as open, if that is safe. Returns members for the hook's ``go``."""
         run, burst = step.run, self._open.get(str(asked.get("burst")))
-        if not (_KEEPS_LINES and asked.get("token") == run.token and self._has_nothing_to_check(step)):
+        if not ("burst" in asked and _KEEPS_LINES and asked["token"] == run.token):
+            return {}
+        if not self._has_nothing_to_check(step):
             return {}
         if burst is None:
             return {"channel": self.path()}

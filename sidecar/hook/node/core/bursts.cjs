@@ -28,10 +28,10 @@ class Bursts {
     this.#times = [...this.#times.slice(1), now()];
   }
 
-  /** Returns the members with which a request that waits asks for a burst, or {}. */
+  /** Returns the members with which a request that waits names a burst, or only asks for the channel. */
   ask() {
     const askedAt = now();
-    if (!this.#path || askedAt > this.#times[0] + LASTS_MS) return {};
+    if (!this.#path || askedAt > this.#times[0] + LASTS_MS) return { burst: '' };
     if (!this.#tell({})) {
       this.#close();
       this.#channel = runs.using(null, () => proxy.connectChannel(this.#path));
@@ -43,7 +43,7 @@ class Bursts {
 
   /** Takes the sidecar's answer to such a request. @param {string} target @param {any} request @param {any} go */
   noteGo(target, request, go) {
-    if (!('channel' in go)) return; // it is no write that a burst could take
+    if (!go.channel) return; // it is no write that a burst could take
     this.#path = go.channel;
     this.#noteWrite();
     if (go.burst && request.burst === this.#name) this.#permits.set(target, { end: request.asked_at + LASTS_MS, go });

@@ -341,7 +341,7 @@ class Connection {
           sidecar.send('r', this.#isInMulti ? {} : this.#outcomeOf(await runs.using(null, ask)));
         } else if (kind === 'g') {
           bursts.noteGo(target, request, value);
-          if (value.is_read) onRead();
+          if (value === true) onRead();
           else drawsOf(run).forgetReplies();
           sidecar.send('r', this.#outcomeOf((live = await runs.using(null, send))));
         } else if (kind === 'p' || kind === 'm') {

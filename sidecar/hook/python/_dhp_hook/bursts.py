@@ -32,12 +32,12 @@ class Bursts:
         self._times = [*self._times[1:], runs.monotonic()]
 
     def ask(self) -> dict[str, Any]:
-        """Returns the members with which a request that waits asks for a burst, or {}."""
+        """Returns the members with which a request that waits names a burst, or only asks for the channel."""
         now = runs.monotonic()
         for other in [other for other in _connected.copy() if now > other._times[-1] + LASTS_S]:
             other.close()
         if not self._path or now > self._times[0] + LASTS_S:
-            return {}
+            return {"burst": ""}
         if not self._tell({}):
             with self._lock:
                 self._close()

@@ -264,8 +264,8 @@ class Exchange(Conversation):
                 if kind == frames.EXECUTE:
                     self._send(frames.OUTCOME, await send(json.loads(line[1:])))
                 elif kind == frames.GO:
-                    self.is_read = (go := json.loads(line[1:]))["is_read"]
-                    self._bursts.note_go(self._target, self._asked, go)
+                    self.is_read = (go := json.loads(line[1:])) is True
+                    self._bursts.note_go(self._target, self._asked, go if type(go) is dict else {})
                     self._send(frames.OUTCOME, outcome := await self._send_own(send))
                 elif kind == frames.TOKENS:
                     _channels_of(self._run)[(*self._commands[0][:2],)] = True

@@ -9,10 +9,10 @@ A request has the run's ``token``, the ``server`` as the client names it, the ``
 arguments. Between WATCH and EXEC it has ``watched``: the commands and the replies of each step that was replayed
 since WATCH.
 
-``GO`` has the members of ``Bursts.join``. A burst takes the commands in ``names``, whose key is their first
+For a write, ``GO`` may have the members of ``Bursts.join``. A burst takes the commands in ``names``, whose key is their first
 argument. The hook sends ``probe`` with each of those keys, and reports the replies as the outcome's ``states``.
 
-With ``is_read``, commands of these names are always reads. The hook then sends the run's further ones by itself,
+``GO`` is true if commands of these names are always reads. The hook then sends the run's further ones by itself,
 and reports their replies as drawn values; see ``bridge.steps.kinds.value``. So those wait for no commit.
 Each has its commands' first words as ``of``, since the name of a key or a field may mark a secret.
 """
@@ -320,7 +320,7 @@ class RedisCall(FunctionCall):
             raise UpstreamFailed("the command's caller is gone", sent=False)
         self._has_run = True
         is_read = step is not None and all(map(self._server.table.is_always_read, commands))
-        self._write(ToAgent.GO, write({"is_read": is_read, **self._go}))
+        self._write(ToAgent.GO, write(self._go or is_read))
         frame = await self._frames.get()
         if frame[:1] == FromAgent.INTERRUPTED:
             raise ConnectionResetError("the command was interrupted")
