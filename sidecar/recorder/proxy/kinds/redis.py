@@ -9,8 +9,8 @@ A request has the run's ``token``, the ``server`` as the client names it, the ``
 arguments. Between WATCH and EXEC it has ``watched``: the commands and the replies of each step that was replayed
 since WATCH.
 
-For a write, ``GO`` may have the members of ``Bursts.join``. A burst takes the commands in ``names``, whose key is their first
-argument. The hook sends ``probe`` with each of those keys, and reports the replies as the outcome's ``states``.
+For a write, ``GO`` may have the members of ``Bursts.join``. A burst takes the commands in ``names``, whose key is
+their first argument. The hook sends ``probe`` with each key, and reports the replies as the outcome's ``states``.
 
 ``GO`` is true if commands of these names are always reads. The hook then sends the run's further ones by itself,
 and reports their replies as drawn values; see ``bridge.steps.kinds.value``. So those wait for no commit.
