@@ -178,7 +178,8 @@ class RawAgent:
         self._connections.add(task)
         self.open += 1
         try:
-            while await self._serve(reader, writer):
+            # A connection may have been accepted just before ``down``. A crash would end it too.
+            while self._server.is_serving() and await self._serve(reader, writer):
                 pass
         except (OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
             pass
