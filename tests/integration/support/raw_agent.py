@@ -153,6 +153,7 @@ class RawAgent:
         return [each for each in self.requests if b'"messageId"' in each.body]
 
     async def __aenter__(self) -> Self:
+        self._is_down = False
         self._server = await asyncio.start_server(self._connected, "127.0.0.1", self._port, limit=2**24)
         self.url = f"http://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
         return self
@@ -168,6 +169,7 @@ class RawAgent:
     async def down(self) -> AsyncIterator[None]:
         """Closes every connection, and refuses new ones until the block ends."""
         self._port = self._server.sockets[0].getsockname()[1]
+        self._is_down = True
         await self.__aexit__()
         yield
         await self.__aenter__()
@@ -179,7 +181,7 @@ class RawAgent:
         self.open += 1
         try:
             # A connection may have been accepted just before ``down``. A crash would end it too.
-            while self._server.is_serving() and await self._serve(reader, writer):
+            while not self._is_down and await self._serve(reader, writer):
                 pass
         except (OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
             pass
