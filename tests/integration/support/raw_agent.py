@@ -152,6 +152,8 @@ class RawAgent:
         """The requests that carried a message."""
         return [each for each in self.requests if b'"messageId"' in each.body]
 
+    _is_down = False
+
     async def __aenter__(self) -> Self:
         self._is_down = False
         self._server = await asyncio.start_server(self._connected, "127.0.0.1", self._port, limit=2**24)
