@@ -370,7 +370,7 @@ class Connection {
     let [report, hasFailed] = [/** @type {object} */ ({ interrupted: true }), true];
     try {
       const live = await runs.using(null, send);
-      [report, hasFailed] = [this.#outcomeOf(live), live.some((each) => each instanceof Error)];
+      [report, hasFailed] = [this.#outcomeOf(live), live.some((/** @type {unknown} */ each) => each instanceof Error)];
       if (probes.length && 'replies' in report && !this.#isInMulti) {
         bursts.noteReply(mark, report);
         const states = await runs.using(null, () => this.#driver.ask(probes));
