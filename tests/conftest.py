@@ -13,6 +13,7 @@ import logging
 import os
 import secrets
 import socket
+import tempfile
 from asyncio.selector_events import BaseSelectorEventLoop
 from collections import Counter
 from collections.abc import Generator, Iterator
@@ -23,6 +24,7 @@ from urllib.parse import urlsplit
 import httpx
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.configuration import set_hypothesis_home_dir
 
 from sidecar.base.config import content_keys
 from sidecar.base.errors import ConfigError
@@ -33,6 +35,8 @@ from sidecar.testing.postgres import PostgresServer, find_binaries, query
 os.environ["OTEL_INSTRUMENTATION_A2A_SDK_ENABLED"] = "false"
 disable_grpc_fork_handlers()  # some tests fork, in a worker that other tests have used for gRPC
 
+# The checkout is some agents' working directory, where the system check may charge a new file to their tasks.
+set_hypothesis_home_dir(Path(tempfile.gettempdir(), f"dhp-hypothesis-{os.getuid()}"))
 settings.register_profile("patient", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("patient")
 
