@@ -99,10 +99,17 @@ class RuntimeTaskService:
                 return True
         return False
 
+    @property
+    def _may_be_replaced(self) -> bool:
+        """Whether other sidecars may continue this agent's tasks. Then the journal answers reads, marked stale."""
+        return self._lease.lapsed and not self.may_bypass
+
     async def forward_get(
         self, task_id: str, public: str, caller: Caller, headers: Mapping[str, str], own: Relayed
     ) -> bool:
         """See ``Forwarder.get``."""
+        if self._may_be_replaced:
+            return False
         if is_shown := await self._forwarder.get(task_id, public, caller, headers, own):
             self._intake.retries.note_read(task_id)
         return is_shown
@@ -111,7 +118,7 @@ class RuntimeTaskService:
         self, query: ListQuery, caller: Caller, headers: Mapping[str, str], own: Relayed
     ) -> bool:
         """See ``Forwarder.list``."""
-        return await self._store.once_started(
+        return not self._may_be_replaced and await self._store.once_started(
             lambda: self._forwarder.list(self._lease.group, query, caller, headers, own)
         )
 

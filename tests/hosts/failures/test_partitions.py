@@ -57,3 +57,13 @@ async def test_an_owner_that_is_cut_off_from_two_others_stops_and_shows_nothing_
         await _one_task(stage, hosts, seen)
         assert len(agents[0].journal()) == 1
         await verify(stage, hosts)
+
+
+async def test_a_host_that_is_cut_off_marks_the_reads_that_its_agent_could_answer(stage: Stage) -> None:
+    async with Walls(stage, [stage.agent("long") for _ in range(3)]) as walls:
+        a = walls.hosts[0]
+        await stage.ready()
+        seen = stage.send(a, "steps=1")
+        await seen.ended()
+        walls.apart(a)
+        await wait_for(partial(marked, stage, a, seen.task_id, "?1"))
