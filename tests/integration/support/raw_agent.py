@@ -161,6 +161,7 @@ class RawAgent:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        self._is_down = True
         self._server.close()
         for task in list(self._connections):
             task.cancel()
@@ -171,7 +172,6 @@ class RawAgent:
     async def down(self) -> AsyncIterator[None]:
         """Closes every connection, and refuses new ones until the block ends."""
         self._port = self._server.sockets[0].getsockname()[1]
-        self._is_down = True
         await self.__aexit__()
         yield
         await self.__aenter__()
@@ -182,7 +182,7 @@ class RawAgent:
         self._connections.add(task)
         self.open += 1
         try:
-            # A connection may have been accepted just before ``down``. A crash would end it too.
+            # A connection may have been accepted just before the end, or ``_serve`` may have swallowed its cancel.
             while not self._is_down and await self._serve(reader, writer):
                 pass
         except (OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
