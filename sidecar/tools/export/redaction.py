@@ -46,6 +46,8 @@ _DROPPED = (
     "caller_keys",
 )
 _OWN_MEMBERS = frozenset({"sealed", "outline", "request", "phase", "api", "effect", "text", "base64", "changes"})
+_ENCRYPTED, _FERNET = frozenset({"sealed", "headers", "cookies", "digests", "address"}), "gAAAAA"
+"""The members that hold the sidecar's ciphertexts, and how these begin. They may look like a key by chance."""
 _NAMES = frozenset({"role", "state", "kind", "reason", "type"})
 _DIGEST = re.compile(rb"\b[0-9a-f]{64}\b")
 _CUT_LABEL = 84
@@ -171,7 +173,8 @@ class Redaction:
             return [self._value(each, name) for each in value]
         if type(value) is int and name and kind_of_member(name, b"%d" % value):
             return int(self._edit(b"%d" % value, name))
-        return self._text(value, name) if isinstance(value, str) else value
+        is_text = isinstance(value, str) and not (name in _ENCRYPTED and value.startswith(_FERNET))
+        return self._text(value, name) if is_text else value
 
     def _at(self, place: str, *, is_input: bool = False) -> None:
         self._place, self._is_input = place, is_input
@@ -217,13 +220,11 @@ class Redaction:
         for mark in body.get("effects") or ():
             mark.pop("because", None)  # it may quote a part of a secret
         for name, value in body.items():
-            if entry.kind is Kind.DISPATCHED and name == "request":
-                continue  # encrypted
             if isinstance(value, list):
                 value[:] = self._value(value, name)
             elif isinstance(value, dict) and name != "key":
                 self._in_place(value)
-            elif name not in ("headers", "sealed", "key", "task"):  # encrypted, or what the task's id covers
+            elif name not in ("key", "task"):  # the task's id covers them
                 body[name] = self._value(value, name)
         if entry.kind is Kind.INPUT and "digest" in body and self._place in self.found:
             body["digest"] = digest_of_message({"message": body.get("message")})

@@ -100,10 +100,13 @@ def test_a_member_that_was_left_alone_is_not_searched_again_but_a_changed_one_is
     assert seen == [b"plain", b"hunter2", b"hunter2"]
 
 
-def test_a_clients_encrypted_request_is_not_searched_for_secrets():
+@pytest.mark.parametrize("text", ["gAAAAABl-AKIAIOSFODNN7EXAMPLQ-x=", "AKIAIOSFODNN7EXAMPLQ"])
+@pytest.mark.parametrize("place", ["request", "response", "cookies", "headers"])
+def test_only_the_sidecars_ciphertexts_are_not_searched_for_secrets(place, text):
     task, entries = killed_and_finished()
-    request = {"sealed": "gAAAAABl-AKIAIOSFODNN7EXAMPLQ-x="}
-    first = draft(Kind.DISPATCHED, **json.loads(entries[0].body), request=request)
+    value = text if place in ("cookies", "headers") else {"sealed": text}
+    first = draft(Kind.DISPATCHED, **json.loads(entries[0].body), **{place: value})
     redaction = Redaction(task, chain(genesis(task), FIRST, AT, [first]), StandIns())
     redaction.learn()
-    assert (json.loads(redaction.entries()[0].body)["request"], redaction.found) == (request, {})
+    is_kept = json.loads(redaction.entries()[0].body)[place] == value
+    assert (is_kept, not redaction.found) == (text.startswith("gAAAAA"),) * 2
