@@ -12,10 +12,12 @@ re-run can tell whether a key has changed; see ``WrittenKeys``. It has ``job`` i
 from __future__ import annotations
 
 import re
+from bisect import bisect
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from hashlib import sha1
 from itertools import accumulate, islice, pairwise
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity import keys
@@ -422,6 +424,10 @@ class WrittenKeys:
         self._unseen: set[str] = set()  # the run ids of the servers that have a write which no key shows
         for outcome in outcomes:
             self._add(outcome)
+        expiring = (
+            (key.state.expires_ms, name) for name, key in self._keys.items() if key.state and not key.is_job
+        )
+        self._expiries = sorted(expiring)
 
     def _add(self, outcome: Mapping[str, Any]) -> None:
         database, server, is_seen = outcome["db"], outcome["server"], False
@@ -462,8 +468,9 @@ class WrittenKeys:
 
     def has_expired(self, wall_ms: int) -> bool:
         """Returns whether a key has expired that a run without the interruption would still have at this point."""
-        states = (key.state for key in self._keys.values() if key.state and not key.is_job)
-        return any(wall_ms - self._delay_ms < state.expires_ms <= wall_ms for state in states)
+        first, end = (bisect(self._expiries, ms, key=itemgetter(0)) for ms in (wall_ms - self._delay_ms, wall_ms))
+        keys = (self._keys.get(name) for _, name in self._expiries[first:end])
+        return any(key and key.state and key.state.expires_ms for key in keys)
 
 
 def _is_kept(written: Written, now: KeyState | None, server: str) -> bool:

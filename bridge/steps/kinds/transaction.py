@@ -571,12 +571,9 @@ class Transactions:
     ) -> Iterator[tuple[Transaction, int]]:
         """Yields the unused writes that have a statement like this one next, each with its index."""
         starts = {each: at for each, _, at in self._alike(statement, held, skips=False)}
+        label = label_of(summary)
         for each, recording in self._unused_writes(statement.target):
-            is_alike = (
-                any(name in summary.lower() for name in each.tables)
-                if held
-                else recording.label == label_of(summary)
-            )
+            is_alike = any(name in summary.lower() for name in each.tables) if held else recording.label == label
             rows, at = each.rows or [], starts.get(each) if held else None if each.is_held else 0
             for place in _reachable(rows, at, skips=skips) if is_alike and at is not None else ():
                 if rows[place:] and not _is_query(rows[place]):
@@ -631,7 +628,9 @@ class Transactions:
 
     def conflict(self, target: str, database: str, words: Collection[str], before: float = inf) -> str:
         """Returns why a query must not yet see the database, or its state at a position; or ""."""
-        effects = set() if self._history.is_allowed(target) else {*self._history.unused_effects()}
+        if not words or self._history.is_allowed(target):
+            return ""
+        effects = {*self._history.unused_effects()}
         for each, recording in self._unused_writes(target):
             table = next((name for name in each.tables if name in words), "")
             if table and recording in effects and each.position < before and not each.has_failed:

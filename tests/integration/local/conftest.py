@@ -4,7 +4,7 @@ import os
 import signal
 import sqlite3
 import sys
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from textwrap import dedent
 
@@ -70,7 +70,14 @@ class Local:
         await wait_for(lambda: not running([agent]), SLOW_S)
 
     async def result(self, seen):
-        await seen.ended(SLOW_S)
+        """Waits for a task's result while its journal grows. A long replay's time depends on the disk."""
+        length = 0
+        while True:
+            with suppress(TimeoutError):
+                await seen.ended(SLOW_S)
+                break
+            before, length = length, len(await self.stage.journal(seen.task_id))
+            assert length > before, f"the task is stuck; review: {(await self.stage.handoff(seen.task_id)).review}"
         assert seen.completed, seen
         return seen.text
 
