@@ -5,7 +5,7 @@
 #     docker build -t dhp-example-agent --target agent .              an LLM agent, without our package
 #
 # BASE is any Debian image with Python 3.11 or newer on the PATH as `python`; where there is no registry, a local one.
-# docs/decisions/0006-container.md says why things are as they are.
+# Decision 0006 in docs/internals/decisions.md says why things are as they are.
 ARG BASE=python:3.13-slim
 
 FROM ${BASE} AS libraries

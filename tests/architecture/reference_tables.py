@@ -14,39 +14,28 @@ from pathlib import Path
 
 import bridge.errors
 import sidecar.base.errors
-from sidecar.base.config import OPTIONS
 from sidecar.base.telemetry.metrics import COUNTERS, PREFIX, prometheus_name
 from sidecar.cli import GROUPS, build
 from sidecar.testing import Stage, free_port, wait_for
 
-CONTROL = (
-    "--host", "--control-port", "--operator-token-file", "--cluster-secret-file",
-    "--tls-cert-file", "--tls-key-file", "--tls-ca-file",
-)  # fmt: skip
-"""The arguments with which a command reaches a sidecar. The page lists them once, as ``fork`` describes them."""
-
-Rows = list[tuple[str, str]]
+SHARED = {
+    "*store*": {"--store", "--secret-key-file", "--config"},
+    "*control*": {
+        "--host", "--control-port", "--operator-token-file", "--cluster-secret-file",
+        "--tls-cert-file", "--tls-key-file", "--tls-ca-file",
+    },
+}  # fmt: skip
+"""The sets of arguments that many commands take. The page lists each set once."""
 
 
 def commands() -> str:
-    """Every command by purpose. An argument that is described elsewhere is only named."""
+    """Every command by purpose, with the names of its arguments."""
     parsers = _subcommands(build())
-    shared = [row for row in _rows(parsers["fork"]) if _flag(row) in {"TASK", "--json", *CONTROL}]
-    parts = ["## Shared arguments", _table(("argument", "meaning"), shared)]
+    parts = []
     for title, group in GROUPS.items():
-        parts.append(f"## {title.capitalize()}")
-        for name, text in group.items():
-            parts += [f"### {name}", _sentence(text)]
-            parts += ["See [Options](options.md)."] if name == "run" else _arguments(name, parsers[name], shared)
+        rows = [row for name, text in group.items() for row in _command_rows(name, text, parsers[name])]
+        parts += [f"## {title.capitalize()}", _table(("command", "purpose", "arguments"), rows)]
     return "\n\n".join(parts)
-
-
-def _flag(row: tuple[str, str]) -> str:
-    return row[0].strip("`").split()[0]
-
-
-def _is_option(row: tuple[str, str]) -> bool:
-    return any(_flag(row) == each.flag and row[1].startswith(_text(each.text)) for each in OPTIONS)
 
 
 def _subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
@@ -54,39 +43,26 @@ def _subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.Argument
     return {name: child for action in actions for name, child in action.choices.items()}
 
 
-def _rows(parser: argparse.ArgumentParser) -> Rows:
-    return [
-        (f"`{_spelling(each)}`", _text(each.help % vars(each)).removesuffix(" (default: none)"))
-        for each in parser._actions
-        if each.help not in {None, argparse.SUPPRESS}
-        and not isinstance(each, argparse._HelpAction | argparse._SubParsersAction)
+def _command_rows(name: str, purpose: str, parser: argparse.ArgumentParser) -> Iterator[tuple[str, str, str]]:
+    """One row for a command, or one for each of its verbs."""
+    verbs = _subcommands(parser)
+    if not verbs:
+        arguments = "[the options](options.md)" if name == "run" else _arguments(parser)
+        yield f"`{name}`", _sentence(purpose), arguments
+    for verb, child in verbs.items():
+        first_sentence = re.split(r"[.:]\s", str(child.description))[0]
+        yield from _command_rows(f"{name} {verb}", first_sentence, child)
+
+
+def _arguments(parser: argparse.ArgumentParser) -> str:
+    names = [
+        action.option_strings[-1] if action.option_strings else str(action.metavar or action.dest.upper())
+        for action in parser._actions
+        if action.help not in {None, argparse.SUPPRESS} and not isinstance(action, argparse._HelpAction)
     ]
-
-
-def _arguments(name: str, parser: argparse.ArgumentParser, shared: Rows) -> Iterator[str]:
-    named = [row for row in _rows(parser) if row in shared or _is_option(row)]
-    rows = [row for row in _rows(parser) if row not in named]
-    flags = [*map(_flag, named)]
-    takes = [f"`{each}`" for each in flags]
-    if {*CONTROL} <= {*flags}:
-        takes = [
-            *(f"`{each}`" for each in flags if each not in CONTROL),
-            "[the control port's](#shared-arguments)",
-        ]
-    if takes:
-        yield f"Takes: {', '.join(takes)}."
-    if rows:
-        yield _table(("argument", "meaning"), rows)
-    for verb, child in _subcommands(parser).items():
-        yield f"#### {name} {verb}"
-        if child.description:
-            yield _sentence(child.description.partition("\n\n")[0].removesuffix(":"))
-        yield from _arguments(f"{name} {verb}", child, shared)
-
-
-def _spelling(action: argparse.Action) -> str:
-    value = action.metavar or (",".join(map(str, action.choices)) if action.choices else action.dest.upper())
-    return " ".join([*action.option_strings[-1:], *([] if action.nargs == 0 else [str(value)])])
+    shared = [label for label, flags in SHARED.items() if flags <= {*names}]
+    own = [name for name in names if not any(name in SHARED[label] for label in shared)]
+    return ", ".join([*(f"`{name}`" for name in own), *shared])
 
 
 @cache

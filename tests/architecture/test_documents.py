@@ -78,7 +78,17 @@ def test_the_files_that_the_manual_names_exist() -> None:
 
 def test_the_site_lists_every_page() -> None:
     listed = set(re.findall(r'"([\w/-]+\.md)"', (ROOT / "zensical.toml").read_text(encoding="utf-8")))
-    assert listed == {str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md") if not page.match("decisions/0*")}
+    assert listed == {str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md")}
+
+
+def test_the_manual_is_short() -> None:
+    assert sum(len(text.split()) for path, text in MANUAL.items() if path.is_relative_to(DOCS)) <= 60_000
+
+
+def test_a_guide_page_has_at_most_ten_limits() -> None:
+    limits = {page.name: MANUAL[page].partition("\n## Limits\n")[2] for page in DOCS.glob("*.md")}
+    assert any(limits.values())
+    assert not [name for name, text in limits.items() if text.count("\n- ") > 10]
 
 
 def parsers(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:

@@ -1,4 +1,4 @@
-"""Measures what kills cost the published agents, and writes the table of docs/reference/tried.md.
+"""Measures what kills cost the published agents into results.json, and lists them in docs/reference/tried.md.
 
 python -m tests.published.table claude codex     measure these again
 python -m tests.published.table                  only write the table, from results.json
@@ -15,8 +15,7 @@ from tests.published import in_image, isolation
 
 PAGE, RESULTS = ROOT / "docs" / "reference" / "tried.md", ROOT / "tests" / "published" / "results.json"
 PLACE = re.compile(r"(<!-- agents: [^\n]* -->\n).*?(<!-- /agents -->)", re.DOTALL)
-HEAD = f"| agent | A2A server | kills | cost | verdict | `test --kill` | in an image |\n{'|---' * 7}|\n"
-COUNTS = ("kills", "paid_again", "effects_repeated", "reviews", "wrong_results")
+HEAD = "| agent | A2A server |\n|---|---|\n"
 KILLS, TESTED = 3, 2
 CODING = {
     "claude": ("claude-agent-sdk", "Python, native CLI", "coding_agents.in"),
@@ -92,13 +91,7 @@ def kill_for_real(name, directory):
 
 
 def line(name, server, result):
-    costs = [f"{result[each]} {each.replace('_', ' ')}" for each in (*COUNTS[1:], "forgotten") if result[each]]
-    faults = [" ".join(each.split()).replace("|", r"\|") for each in result["faults"]]
-    verdict = result["verdict"].replace("_except", " in part").replace("_", " ")
-    tested = {0: "passes", 1: "fails", 2: "refuses"}[result["test_kill"]]
-    cost = "; ".join(costs + faults) or "none"
-    cells = (f"{name} {result['version']}", server, result["kills"], cost, verdict, tested)
-    return f"| {' | '.join(map(str, cells))} | {result.get('in_image', 'not measured')} |\n"
+    return f"| {name} {result['version']} | {server} |\n"
 
 
 def with_table(text):

@@ -93,7 +93,7 @@ async def main(directory: Path, everything: bool) -> None:
             looks = [("wide", "light"), ("narrow", "dark")]
             page = await browser.new_page()
             for (name, path), (width, scheme) in product(
-                paths.items(), product(*zip(*looks, strict=True)) if everything else looks
+                paths.items(), product(*zip(*looks, strict=True)) if everything else looks[:1]
             ):
                 await page.set_viewport_size(
                     WIDE | {"height": 1400 if name == "task" else 850}

@@ -1,7 +1,7 @@
 """Without a kill, any traffic gives the agent and the upstream the same bytes through the proxy as directly.
 
 Each seed makes a request and a scripted answer, and sends them both ways. ``TRANSPARENCY_SEEDS`` sets how many.
-The exceptions, which docs/internals/proxy.md lists too:
+The exceptions, which docs/internals/replay.md lists too:
 
 - the headers in ``ADDED`` and ``OWN``, and those that concern one connection (``HOP_BY_HOP``);
 - the sizes of chunks;

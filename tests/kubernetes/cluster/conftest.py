@@ -1,4 +1,4 @@
-"""The on-demand suite for a real cluster. docs/internals/kubernetes.md lists its variables.
+"""The on-demand suite for a real cluster. docs/internals/testing.md lists its variables.
 
 It runs only if ``DHP_KUBE_CONTEXT`` names a context. Each group of tests makes a namespace, and deletes it.
 """
