@@ -39,7 +39,7 @@ async def test_running_tasks_and_their_webhooks_go_on_after_a_restore(stage: Sta
         config = {"taskId": seen.task_id, "url": hook.url, "token": "a-webhooks-secret"}
         assert "error" not in await stage.rpc(sidecar, "CreateTaskPushNotificationConfig", config)
         done = await follow(steps(PAGE, "Back up"), tmp_path, DHP_SIDECAR_STORE=stage.store_url)
-        assert f"from {stage.store}-key (1 encrypted values)" in done.out
+        assert f"from {stage.store}-key (4 encrypted values)" in done.out  # a webhook, and the clients' requests
 
         sidecar.kill()
         await stage.restart(sidecar)  # an owner from after the backup
