@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from bridge.resume.loops import Loop, ModelCall, TaskLoops, has_words_of, is_same_agent
+from bridge.resume.splices import NOTE
 from bridge.resume.transcript import PREFIX_MEMBERS, Item, Transcript, operation_of
 from bridge.steps.records import is_within
 
@@ -227,4 +228,5 @@ def _is_midway(request: Transcript, message: str) -> bool:
 
 def _result_values(items: Iterable[Item]) -> set[str]:
     results = [item.value for item in items if item.results]
-    return {*_VALUE.findall(json.dumps(results, ensure_ascii=False, default=str).replace("\\n", " "))}
+    text = json.dumps(results, ensure_ascii=False, default=str)
+    return {*_VALUE.findall(text.replace(NOTE, "").replace("\\n", " "))}

@@ -137,7 +137,7 @@ class RunRequests:
         if given.splice is None and (recorded := self.task.request(given.call)) is not None:
             handed = {name for call in self.places.given(loop) for name in (call.reply or Reply()).ids}
             has_skipped = any(call.call in self.task.skipped for call in loop.calls)
-            has_note = has_skipped and not any(splices.NOTE in item.text for item in recorded.last_round)
+            has_note = has_skipped and not any(map(splices.is_noted, recorded.last_round))
             given.splice = Splice(recorded, given.asked, given.call.reply, handed, has_note, given.keeps_settings)
         return given.splice
 

@@ -117,7 +117,11 @@ class Splice:
         counts = Counter(name for item in items for name in item.results)
         fresh = {(*item.results,): item for item in self.asked.items if item.results and not item.text}
         usable = {names for names in fresh if all(name in self.handed and counts[name] == 1 for name in names)}
-        return [fresh[*item.results,] if (*item.results,) in usable else item for item in items]
+        renewed: list[Item] = []
+        for item in items:
+            new = fresh[*item.results,] if (*item.results,) in usable else item
+            renewed += _with_note(self.recorded, [new], 1) if is_noted(item) and new is not item else [new]
+        return renewed
 
     def _members(self, request: Transcript) -> Json:
         """Returns the recorded members, except those that the agent has changed since its request."""
@@ -138,16 +142,29 @@ def _end_of_results(items: Sequence[Item]) -> int:
 
 
 def _with_note(request: Transcript, items: Sequence[Item], at: int) -> list[Item]:
-    """Puts the note before an index. It joins a user's item, since some APIs want roles to alternate."""
+    """Puts the note before an index, if possible into the item that has the last result.
+
+    Some APIs refuse a user's message there, and a small model may answer that by repeating its last tool call.
+    """
     last, note = items[at - 1], request.text_item(USER, NOTE)
     content = object_at(last.value).get("content")
     if last.role == USER and last.results and isinstance(content, list):
         block = {"type": "text", "text": NOTE} if "type" in object_at(content[0]) else {"text": NOTE}
         return [*items[: at - 1], Item.of(last.value | {"content": [*content, block]}), *items[at:]]
-    if last.role == TOOL and isinstance(content, str) and "stral" in str(request.body.get("model")):
-        # Mistral's models refuse a user's message after a tool's.
-        return [*items[: at - 1], Item.of(last.value | {"content": f"{content}\n{NOTE}"}), *items[at:]]
+    if name := _text_member(last):
+        return [*items[: at - 1], Item.of(last.value | {name: f"{last.value[name]}\n{NOTE}"}), *items[at:]]
     return [*items[:at], note, *items[at:]]
+
+
+def _text_member(item: Item) -> str:
+    """Returns the member of a tool's item that has its result as text, or ""."""
+    names = ("content", "output") if item.role == TOOL else ()
+    return next((name for name in names if isinstance(item.value.get(name), str)), "")
+
+
+def is_noted(item: Item) -> bool:
+    """Returns whether an item has the note."""
+    return NOTE in (item.value[name] if (name := _text_member(item)) else item.text)
 
 
 # --- Later turns. ------------------------------------------------------------------------------------------------
@@ -265,7 +282,9 @@ def _with_skipped_rounds(
 def _without_note(items: Sequence[Item]) -> list[Item]:
     kept = []
     for item in items:
-        if item.results and item.text == NOTE:
+        if name := _text_member(item):
+            kept.append(item._replace(value=item.value | {name: item.value[name].removesuffix(f"\n{NOTE}")}))
+        elif item.results and item.text == NOTE:
             blocks = [block for block in blocks_of(item.value) if object_at(block).get("text") != NOTE]
             kept.append(Item.of(item.value | {"content": blocks}))
         elif item.text != NOTE:

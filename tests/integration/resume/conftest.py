@@ -35,7 +35,8 @@ def decide(transcript):
     if done < len(rounds):
         words = (word.split(":", 1) for word in rounds[done].split("&"))
         return Reply(calls=[Call(tool, {"what": what}) for tool, what in words])
-    results = (each.text.removeprefix('{"output": "').removesuffix('"}') for each in transcript.results)
+    results = (each.text.removesuffix(f"\n{NOTE}") for each in transcript.results)
+    results = (text.removeprefix('{"output": "').removesuffix('"}') for text in results)
     return Reply(f"Turn {len(turns)} is done: {', '.join(results)}")
 
 

@@ -27,6 +27,10 @@ def rounds(*answers):
     return [item for answer in answers for item in (answer, result(answer))]
 
 
+def noted(*answers):
+    return [*rounds(*answers)[:-1], result(answers[-1], f"ok\n{NOTE}")]
+
+
 # --- Places. -----------------------------------------------------------------------------------------------------
 
 
@@ -41,7 +45,7 @@ def test_a_loop_is_followed_past_its_skipped_rounds_and_goes_on_from_its_checkpo
     assert [requests.places.follows_skip(call) for call in calls] == [False, False, True]
     live = request(*debris, TEA, *rounds(answers[0], answers[2]), system="Another day.", temperature=1)
     assert requests.places.due(live, 0) is requests.places.would_repeat(live, 0) is None
-    assert sent(requests, live).body == body(TEA, *rounds(*answers), user(NOTE), temperature=1)
+    assert sent(requests, live).body == body(TEA, *noted(*answers), temperature=1)
 
 
 @pytest.mark.parametrize(
@@ -137,7 +141,7 @@ def test_a_call_without_an_answer_is_sent_as_recorded_also_on_a_retry():
     assert (take(requests, asked), requests.places.due(asked, 0)) == (calls[1], None)
     assert requests.unanswered(request(TEA, tools=())) is None
     assert sent(requests, title := request(TEA, tools=())) is title
-    expected = body(TEA, *rounds(answers[0]), user(NOTE))
+    expected = body(TEA, *noted(answers[0]))
     assert [requests.unanswered(asked).again().body for _ in range(2)] == [expected] * 2
     requests.unanswered(asked).reply = Reply.of([{"choices": [{"message": answers[1]}]}])
     assert requests.unanswered(asked) is None
@@ -181,7 +185,7 @@ def test_a_provider_that_holds_the_conversation_only_gets_the_note():
         return {"object": "response", "id": f"resp_{number}", "output": output}
 
     def asked(number):
-        outcome = {"type": "function_call_output", "call_id": f"{number}" * 9}
+        outcome = {"type": "function_call_output", "call_id": f"{number}" * 9, "output": "ok"}
         return {"tools": [{"name": "add"}], "previous_response_id": f"resp_{number}", "input": [outcome]}
 
     opener = {"tools": [{"name": "add"}], "input": "tea"}
@@ -189,18 +193,11 @@ def test_a_provider_that_holds_the_conversation_only_gets_the_note():
     journal.ask(asked(1), path=path, whole=answer(2))
     requests = journal.requests(first)
     take(requests, Transcript.of(path, opener))
-    assert items(sent(requests, Transcript.of(path, asked(2)))) == [*asked(2)["input"], user(NOTE)]
+    assert items(sent(requests, Transcript.of(path, asked(2)))) == [
+        asked(2)["input"][0] | {"output": f"ok\n{NOTE}"}
+    ]
     whole = Transcript.of(path, opener | {"input": [TEA, *answer(2)["output"], *asked(2)["input"]]})
     assert items(sent(requests, whole))[1:3] == answer(2)["output"]
-
-
-def test_mistral_gets_the_note_in_a_result():
-    journal = Journal()
-    calls = journal.loop(called("mail"), answer := called("add"), model="mistral-large")
-    requests = journal.requests(calls[0])
-    take(requests, request(TEA, model="mistral-large"))
-    live = sent(requests, request(TEA, *rounds(answer), model="mistral-large"))
-    assert items(live)[-1] == result(answer, f"ok\n{NOTE}")
 
 
 class Anthropic:
@@ -401,9 +398,10 @@ def test_the_next_task_learns_of_the_newest_tasks_and_losses():
     assert (member["tasks"][0], member["lost"], with_tasks({}, [])) == ("0", [{"task": "b"}], {})
 
 
-def test_a_later_turn_has_no_note_and_keeps_a_last_answer_of_several_items_together():
+@pytest.mark.parametrize("skipped", [noted(A), [*rounds(A), user(NOTE)]])
+def test_a_later_turn_has_no_note_and_keeps_a_last_answer_of_several_items_together(skipped):
     journal, thought = Journal(), said("Let me see.")
-    calls = [journal.ask(body(TEA), A), journal.ask(body(TEA, *rounds(A), user(NOTE)), DONE)]
+    calls = [journal.ask(body(TEA), A), journal.ask(body(TEA, *skipped), DONE)]
     journal.note("resume", skipped=calls[:1])
     later = Journal("more").requests(earlier=[journal.loops])
     assert items(sent(later, request(TEA, thought, DONE, MORE))) == [TEA, *rounds(A), thought, DONE, MORE]
@@ -419,6 +417,15 @@ def test_a_result_without_a_value_of_a_skipped_round_shows_lost_memory(now, is_l
     assert not requests.places.lacks_memory(request(TEA))
     take(requests, request(TEA))
     assert requests.places.lacks_memory(request(TEA, jam, result(jam, now))) == is_lost
+
+
+def test_the_words_of_an_earlier_note_are_no_lost_memory():
+    journal, mixed, jam = Journal(), called("add", "mail", what="tea and cake"), called("add", what="jam")
+    before = [TEA, *rounds(mixed), *noted(jam)]
+    calls = [journal.ask(body(*before[:end]), answer) for end, answer in ((1, mixed), (3, jam), (5, None))]
+    requests = journal.requests(calls[0])
+    take(requests, request(TEA))
+    assert not requests.places.lacks_memory(request(TEA, *rounds(jam)))
 
 
 def test_a_side_call_is_extra_only_beside_a_tool_loop_and_without_a_recording_of_its_kind():
