@@ -16,6 +16,7 @@ from bridge.a2a.task.journal_fold import refold
 from bridge.a2a.task.listing import is_withdrawn
 from bridge.calls.identity.fresh import Fresh
 from bridge.calls.identity.keys import MASKS
+from bridge.calls.stored.passages import searchable
 from bridge.calls.stored.requests import StoredRequest
 from bridge.entries import parse_entry
 from bridge.journal import Entry, Kind
@@ -139,7 +140,7 @@ def with_numbered_ids(result: Json, recorded: Sequence[Entry], numbers: dict[str
     """
 
     def numbered(found: re.Match[str]) -> str:
-        is_recorded = any(found[0].encode() in (each.body or b"") for each in recorded)
+        is_recorded = any(found[0].encode() in searchable(each) for each in recorded)
         return found[0] if is_recorded else f"(id {numbers.setdefault(found[0], len(numbers) + 1)})"
 
     def copied(value: Any) -> Any:

@@ -6,11 +6,13 @@ are committed. When the response breaks off, the client goes on from the journal
 
 from __future__ import annotations
 
+import zlib
 from base64 import b64decode, b64encode
 from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Protocol
 
+from bridge.jsontext import parse_stored, write
 from bridge.sse import Frame
 from sidecar.base.records import Json
 
@@ -18,6 +20,8 @@ RawHeaders = list[tuple[bytes, bytes]]
 
 BACKLOG_BYTES_MAX = 16 << 20
 """A client that falls further behind the agent reads on from the journal."""
+_WINDOW = 1 << zlib.MAX_WBITS
+"""zlib looks no further back, so compressing a longer request would only take time."""
 
 
 class ClientRequest(NamedTuple):
@@ -33,14 +37,17 @@ class ClientRequest(NamedTuple):
     headers: Mapping[str, str]
     body: bytes
 
-    def to_json(self) -> Json:
-        """Returns the request as a JSON object. It may hold secrets."""
-        return self._asdict() | {"body": b64encode(self.body).decode()}
+    def to_json(self, known: bytes) -> Json:
+        """Returns the request as a JSON object, compressed against a text that it repeats. It may hold secrets."""
+        packer = zlib.compressobj(6 if len(self.body) <= _WINDOW else 0, memLevel=4, zdict=known)
+        head = write({"method": self.method, "target": self.target, "headers": self.headers})
+        return {"zlib": b64encode(packer.compress(head + b"\n" + self.body) + packer.flush()).decode()}
 
     @classmethod
-    def from_json(cls, value: Json) -> ClientRequest:
-        """Parses the output of ``to_json``."""
-        return cls(value["method"], value["target"], value["headers"], b64decode(value["body"]))
+    def from_json(cls, value: Json, known: bytes) -> ClientRequest:
+        """Parses the output of ``to_json``. Raises ``zlib.error`` if ``known`` is another text."""
+        head, _, body = zlib.decompressobj(zdict=known).decompress(b64decode(value["zlib"])).partition(b"\n")
+        return cls(**parse_stored(head), body=body)
 
 
 class ResponseHead(NamedTuple):

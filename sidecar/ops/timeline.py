@@ -21,7 +21,7 @@ from bridge.calls.log import CallLog, Source
 from bridge.calls.stored.bodies import Intent, Miss
 from bridge.calls.stored.commands import ending, result_in
 from bridge.calls.stored.ledger import REVIEW_ENTRY, step_of
-from bridge.calls.stored.passages import is_passage
+from bridge.calls.stored.passages import is_passage, text_of
 from bridge.entries import (
     BoundBody,
     ClaimedBody,
@@ -287,7 +287,7 @@ def _snapshot(body: Json) -> str:
 _ABOUT_FILES: dict[str, Callable[[Json], str]] = {
     "files": _snapshot,
     "content": lambda body: (
-        f"a passage of the request above: {len(body['text']):,} characters"
+        f"a passage of the request above: {len(text_of(body)):,} characters"
         if "text" in body
         else f"files: {sum(size for _, size in body['chunks']):,} bytes of new content"
     ),

@@ -18,7 +18,7 @@ from bridge.admission import REPLAYED_AGENT, Exempt, Verb, as_journalled, is_dec
 from bridge.advice import repeatable_option
 from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.calls.stored.ledger import OPEN_QUESTION, CallLedger, CallPhase
-from bridge.calls.stored.passages import is_passage
+from bridge.calls.stored.passages import is_passage, text_of
 from bridge.errors import FormatNewer
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import Json, parse_stored
@@ -163,10 +163,11 @@ class TaskRecord:
             self.was_stopped |= not self.is_asking
         elif data is not None and kind is Kind.EVENT and self.is_asking:
             self.is_asking = state_of(parse_stored(data)["event"]) == INPUT_REQUIRED
+        elif data is not None and is_passage(entry):
+            self.names_context |= _names(text_of(parse_stored(data)), self.context)
         elif data is not None and kind is Kind.CALL:
             self.names_context |= _names(data.decode(errors="replace"), self.context)
-            if not is_passage(entry):
-                self._call(data)
+            self._call(data)
         elif data is not None and kind in _READ:
             self._apply(kind, parse_stored(data), entry.at)
 

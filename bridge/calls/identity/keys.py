@@ -15,7 +15,7 @@ from enum import StrEnum
 from fnmatch import fnmatchcase
 from functools import partial
 from hashlib import sha256
-from typing import Final
+from typing import Any, Final
 from urllib.parse import parse_qsl, unquote
 
 from bridge import step_kinds
@@ -60,6 +60,9 @@ _FIELD_BYTES: Final = 4096
 _OUTLINE_NODES: Final = 2048
 _OUTLINE_ITEMS: Final = 32
 """Of a longer list, an outline tells which item differs, but not where."""
+_OUTLINE_ENDS: Final = 8
+"""Of such a list in a prompt, it tells that only for this many items at each end. The others share one digest."""
+_PLACE = re.compile(r"\[\d+(?::(\d+))?\]")
 _NAME_MAX: Final = 40
 
 
@@ -579,24 +582,48 @@ def leaf_digest(value: object) -> str:
 def outline(call: Call) -> Json:
     """Returns the outline of a call."""
     headers = {name[:_NAME_MAX]: _digest(value, 6) for name, value in call.headers.items()}
-    content = {name: _outline(value, _OUTLINE_NODES, call.fresh.secrets) for name, value in call.content.items()}
+    secrets, is_prompt = call.fresh.secrets, call.api in MODELS and not call.effect
+    content = {name: _outline(value, _OUTLINE_NODES, secrets, is_prompt) for name, value in call.content.items()}
     return content | {"counted": headers}
 
 
-def _outline(value: object, nodes: int, secrets: Sequence[str]) -> object:
+def _outline(value: object, nodes: int, secrets: Sequence[str], is_prompt: bool) -> object:
     if not isinstance(value, dict | list) or not 0 < len(value) <= nodes:
         return _digest(value, 6)
     if isinstance(value, list) and len(value) > _OUTLINE_ITEMS:
-        if isinstance(value, Array):
-            return [*mapped(value, leaf_digest, leaf_digest)]
-        return [sha256(each).hexdigest()[:6] for each in canonical_items(value)]
+        if not is_prompt:
+            return _leaf_digests(value)
+        places = _by_place(_leaf_digests(value), len(value) - _OUTLINE_ENDS)
+        return {place: leaf_digest(part) if ":" in place else part for place, part in places.items()}
     children = value.values() if isinstance(value, dict) else value
     share = (nodes - len(value)) // max(1, sum(isinstance(each, dict | list) for each in children))
+    of_child = partial(_outline, nodes=share, secrets=secrets, is_prompt=is_prompt)
     if isinstance(value, list):
-        return [*mapped(value, (_outline, share, *secrets), lambda each: _outline(each, share, secrets))]
+        return [*mapped(value, (_outline, share, is_prompt, *secrets), of_child)]
     if any(len(name) > _NAME_MAX or any(each in name for each in secrets) for name in value):  # it is data
         return _digest(value, 6)
-    return {name: _outline(each, share, secrets) for name, each in value.items()}
+    return {name: of_child(each) for name, each in value.items()}
+
+
+def _leaf_digests(items: list[object]) -> list[str]:
+    if isinstance(items, Array):
+        return [*mapped(items, leaf_digest, leaf_digest)]
+    return [sha256(each).hexdigest()[:6] for each in canonical_items(items)]
+
+
+def _by_place(items: list[Any], end: int) -> Json:
+    """Returns a list's items by their places. Those between its first ones and ``end`` are one list."""
+    first = {f"[{at}]": item for at, item in enumerate(items[:_OUTLINE_ENDS])}
+    last = {f"[{at}]": item for at, item in enumerate(items[end:], end)}
+    return first | {f"[{_OUTLINE_ENDS}:{end}]": items[_OUTLINE_ENDS:end]} | last
+
+
+def outlined_members(recorded: Json, value: object) -> Json | None:
+    """Returns a value's parts by the names that they have in an outline's object, or None if it has none."""
+    if not isinstance(value, list):
+        return value if isinstance(value, dict) else None
+    ends = (place[1] for place in map(_PLACE.fullmatch, recorded) if place and place[1])
+    return _by_place(value, int(end)) if (end := next(ends, None)) else None
 
 
 def differences(recorded: Json, call: Call) -> list[str]:
@@ -616,6 +643,9 @@ def _differences(recorded: object, value: object, path: str) -> Iterator[str]:
         old, new = ({f"[{at}]": each for at, each in enumerate(items)} for items in (recorded, value))
     elif isinstance(recorded, dict) and isinstance(value, dict):
         old, new = ({_member(name): each for name, each in members.items()} for members in (recorded, value))
+    elif isinstance(recorded, dict) and (places := outlined_members(recorded, value)):
+        old = recorded
+        new = {place: _leaf_digests(part) if ":" in place else part for place, part in places.items()}
     else:
         if recorded not in (ANY, leaf_digest(value)):
             yield path

@@ -20,6 +20,7 @@ from bridge.calls.identity.volatile import steady_body, steady_headers
 from bridge.calls.services.apis import MODELS, Api
 from bridge.calls.stored.deltas import Delta, DeltaWriter, Text, text_at, text_digest
 from bridge.calls.stored.ledger import CallPhase
+from bridge.calls.stored.passages import text_of
 from bridge.calls.stored.storage import asks_for_secret
 from bridge.errors import MalformedJson
 from bridge.incremental import Array, Item, digest_of, equal_ends, equal_start, mapped
@@ -171,7 +172,7 @@ class StoredRequests:
     def apply(self, position: int, body: Mapping[str, Any]) -> None:
         """Notes the request in the body of a ``call`` entry, if it has one, or one of its ``passages``."""
         if body.get("phase") == CallPhase.CONTENT and "text" in body and None in self._newest:
-            self._newest[self._newest.index(None)] = body["text"]
+            self._newest[self._newest.index(None)] = text_of(body)
         elif "request" in body:
             member = self._members[position] = body["request"]
             self._deltas[position] = self._newest = [*member.get("body", ())]

@@ -8,11 +8,14 @@ is salted instead of encrypted.
 from __future__ import annotations
 
 import secrets
+import zlib
 from collections.abc import Mapping
 from typing import Any, Final
 
 from bridge.a2a.auth.credentials import Credentials, Pairs, declared_names, differ_only_in_proofs, find
 from bridge.a2a.protocol.routes import ROUTE
+from bridge.a2a.task.journal_fold import message_of
+from bridge.jsontext import write
 from bridge.lifecycle import answered
 from sidecar.base.errors import ConfigError, SecretUnreadable
 from sidecar.base.exchange import ClientRequest
@@ -67,20 +70,20 @@ class ClientCredentials:
         }
         return {**stored, DIGESTS: self.sealer.seal(digests) if self._env.config.shares_key else digests}
 
-    def request_to_store(self, request: ClientRequest | None) -> Json:
+    def request_to_store(self, request: ClientRequest | None, dispatched: Json) -> Json:
         """Returns the entry field with a client's encrypted request; {} if a re-run will have to write its own."""
         if request is None or not self.options.keep_credentials or len(request.body) > REQUEST_BYTES_MAX:
             return {}
         try:
-            return {"request": {"sealed": self.sealer.seal(request.to_json())}}
+            return {"request": {"sealed": self.sealer.seal(request.to_json(write(message_of(dispatched))))}}
         except ConfigError:  # there is no key, and none can be made
             return {}
 
     def stored_request(self, body: Mapping[str, Any]) -> ClientRequest | None:
         """Returns the client's request in an entry; None if it was not kept or cannot be read."""
         try:
-            return ClientRequest.from_json(self.sealer.unseal(body["request"]["sealed"]))
-        except (KeyError, ConfigError, SecretUnreadable):
+            return ClientRequest.from_json(self.sealer.unseal(body["request"]["sealed"]), write(message_of(body)))
+        except (KeyError, ConfigError, SecretUnreadable, zlib.error):
             return None
 
     def grant_of(self, headers: Mapping[str, str]) -> answered.CredentialsAccepted:

@@ -143,7 +143,8 @@ class Intake:
             row = KeyRow(digest, generation, task, wanted, False)
             named = {"tenant": key.tenant, "principal": key.principal, "task": None, "messageId": key.message_id}
             body = self._claimer.dispatched_body(task, intent, wanted, {**named, "generation": generation})
-            body |= self._client_fields(call, tap) | ({"sender": sender} if sender else {})
+            body |= self._client_fields(call) | ({"sender": sender} if sender else {})
+            body |= self._credentials.request_to_store(tap.request if tap else None, body)
             body |= {"follows": call.follows} if follows else {}
             if tap is not None:
                 self._taps.setdefault((task, ""), tap)
@@ -156,14 +157,13 @@ class Intake:
             f"message {key.message_id} could not be dispatched: concurrent requests use the same messageId",
         )
 
-    def _client_fields(self, call: SendCall, tap: ResponseTap | None) -> Json:
+    def _client_fields(self, call: SendCall) -> Json:
         """Returns the members of a ``dispatched`` entry that describe the client's request."""
         fields: Json = {
             "protocol": call.protocol,
             "context": call.params["message"].get("contextId") or None,
             "extensions": list(call.extensions),
             **self._credentials.credentials_to_store(call.headers),
-            **self._credentials.request_to_store(tap.request if tap else None),
             **request_notes().new_task(),
         }
         if call.unary:

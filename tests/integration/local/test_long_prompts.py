@@ -43,7 +43,7 @@ async def test_erasing_a_task_leaves_the_next_prompt_whole_and_the_last_takes_th
         await local.start()
         first, size = await ask(200), shared_bytes()
         second = await ask(202)
-    assert 180_000 < size <= shared_bytes() < 1.5 * size
+    assert 0 < size <= shared_bytes() < 1.5 * size < 90_000
     entries = await stage.journal(second)
     own_id = (await stage.handoff(second)).task_id
     outputs = [Handoff.fold(own_id, journal).output for journal in (entries, [*map(unloaded, entries)])]

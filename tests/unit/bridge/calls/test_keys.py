@@ -185,3 +185,30 @@ def test_an_agents_own_idempotency_key_is_found_under_any_known_name():
         ("paypal-request-id", "k"),
         ("idempotency-key", ""),
     ]
+
+
+def talk(count, changed=None, path="/chat/completions"):
+    return call(path, {"messages": [{"content": "new" if at == changed else f"{at}"} for at in range(count)]})
+
+
+def test_the_outline_of_a_prompt_does_not_grow_with_its_conversation():
+    assert len(write(outline(talk(999)))) == len(write(outline(talk(200))))
+
+
+@pytest.mark.parametrize(
+    ("other", "places"),
+    [
+        (talk(100), []),
+        (talk(100, changed=0), ["[0]"]),
+        (talk(100, changed=50), ["[8:92]"]),
+        (talk(100, changed=99), ["[99]"]),
+        (talk(102), ["[100]", "[101]"]),
+        (talk(7), ["[8:92]", "[7]", *(f"[{at}]" for at in range(92, 100))]),
+    ],
+)
+def test_the_outline_of_a_long_prompt_names_the_messages_at_its_ends(other, places):
+    assert differences(outline(talk(100)), other) == [f"$.messages{place}" for place in places]
+
+
+def test_the_outline_of_an_effect_names_every_item():
+    assert differences(outline(talk(100, path="/send")), talk(100, 50, "/send")) == ["$.messages[50]"]

@@ -2,8 +2,11 @@
 
 import pytest
 
+from bridge.a2a.turns.repeats import TaskRecord
 from bridge.calls.stored.passages import set_apart
 from bridge.calls.stored.requests import RequestWriter, StoredRequest, StoredRequests
+from bridge.forks.comparison import with_numbered_ids
+from bridge.journal import Draft, Fence, Kind, chain, genesis
 from bridge.jsontext import parse, write
 from tests.unit.bridge.calls.test_requests import prose
 
@@ -55,3 +58,24 @@ def test_a_request_that_lacks_a_passage_is_not_given_in_part():
     bodies = journalled(write({"messages": MESSAGES}).decode())
     del bodies[2]
     assert [(request.text, "missing" in request.omitted) for request in read(bodies)] == [("", True)]
+
+
+@pytest.mark.parametrize("damage", ["AAAA", "not base64"])
+def test_a_request_with_a_damaged_passage_is_not_given(damage):
+    bodies = journalled(write({"messages": MESSAGES}).decode())
+    bodies[3] = write(parse(bodies[3]) | {"text": damage, "zlib": True})
+    assert [(request.text, "damaged" in request.omitted) for request in read(bodies)] == [("", True)]
+
+
+def test_an_id_is_found_in_a_compressed_passage():
+    context = "0b54e7a2-3c1d-4f6e-8a90-123456789abc"
+    messages = [*MESSAGES[:200], {"role": "user", "content": f"in\n{context}"}, *MESSAGES[200:]]
+    bodies = [*journalled(write({"messages": messages}).decode()).values()][1:]
+    entries = chain(genesis("task"), Fence(1, "session"), 0, [Draft(Kind.CALL, body) for body in bodies])
+    assert not any(context.encode() in body for body in bodies)
+    assert with_numbered_ids({"message": context}, entries, {}) == {"message": context}
+    for name in (context, "another"):
+        record = TaskRecord("task", name)
+        for entry in entries:
+            record.apply(entry)
+        assert record.names_context == (name == context)
