@@ -56,9 +56,11 @@ class Places:
         possible = [call for call, margin in margins.items() if margin >= 0]
         return possible[0] if len(possible) == 1 and margins[possible[0]] > 0 else 0
 
-    def note_given(self, loop: Loop, call: ModelCall) -> None:
-        """Notes that the run is given a call's answer, or sends that call again."""
-        self._given[loop] = [*self._given.pop(loop, ()), call]
+    def note_given(self, call: int) -> None:
+        """Notes that the run is given a step's answer, or sends that step again."""
+        if (found := self.find(call)) is not None:
+            loop, given = found
+            self._given[loop] = [*self._given.pop(loop, ()), given]
 
     def given(self, loop: Loop) -> Sequence[ModelCall]:
         """Returns the calls of a loop that the run has had."""

@@ -118,7 +118,7 @@ class RunRequests:
         """Notes that a request has taken a recording, with or without an answer."""
         if (found := self.places.find(call)) is not None:
             loop, taken = found
-            self.places.note_given(loop, taken)
+            self.places.note_given(call)
             self._given.pop(loop, None)
             if self.task.is_exact(loop) and (match is not Match.EXACT or taken.is_spliced):
                 self._given[loop] = _Given(

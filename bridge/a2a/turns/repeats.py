@@ -84,6 +84,7 @@ class TaskRecord:
 
     Attributes:
         context: the id by which the agent knows its conversation.
+        searched: whether a passage has a context's id, by its hash and that id. A conversation's tasks share it.
         began_ms, last_message_ms: when its first and its last message were journalled.
         bound: body of its last ``bound`` entry that is not the start of a run.
         processes: the launched processes that have had one of its messages.
@@ -107,6 +108,7 @@ class TaskRecord:
 
     task_id: str
     context: str = ""
+    searched: dict[tuple[str, str], bool] = field(default_factory=dict, compare=False, repr=False)
     began_ms: int = 0
     last_message_ms: int = 0
     calls: CallLedger = field(default_factory=CallLedger)
@@ -164,7 +166,9 @@ class TaskRecord:
         elif data is not None and kind is Kind.EVENT and self.is_asking:
             self.is_asking = state_of(parse_stored(data)["event"]) == INPUT_REQUIRED
         elif data is not None and is_passage(entry):
-            self.names_context |= _names(text_of(parse_stored(data)), self.context)
+            if (key := (entry.body_hash, self.context)) not in self.searched:
+                self.searched[key] = _names(text_of(parse_stored(data)), self.context)
+            self.names_context |= self.searched[key]
         elif data is not None and kind is Kind.CALL:
             self.names_context |= _names(data.decode(errors="replace"), self.context)
             self._call(data)

@@ -259,6 +259,7 @@ class RunResume:
         self._run, self._loading = journal.run, asyncio.Lock()
         self.checkpoints, self.marks = CheckpointWriter(), RunMarks(journal.run)
         self._requests: RunRequests | None = None
+        self._rehearsed: list[int] = []
         self._starts_over = False
         self._awaited: tuple[Splice, Callable[[], Reply | None]] | None = None
 
@@ -275,7 +276,16 @@ class RunResume:
                 earlier = [await self._resumes.loops(task) for task in member.get("tasks", ()) if task != run.task]
                 losses = [await self._lost(loss, own) for loss in member.get("lost", ())]
                 self._requests = RunRequests(own, self._history.unused_by_others, earlier, losses)
+                for call in self._rehearsed:
+                    self._requests.places.note_given(call)
         return self._requests
+
+    def note_rehearsed(self, call: int) -> None:
+        """Notes a recording that a rehearsal has taken without the loops. A later call may need them."""
+        if self._requests is None:
+            self._rehearsed.append(call)
+        else:
+            self._requests.places.note_given(call)
 
     async def _lost(self, loss: Json, own: TaskLoops) -> Lost:
         task, before = [

@@ -39,6 +39,7 @@ from sidecar.base.errors import AgentUnavailable, StoreError, WorkspaceError
 from sidecar.base.ports import KeyValue, TaskCatalog
 from sidecar.base.records import Caller, Json, TaskView
 from sidecar.base.util.background import begin, cancel_and_wait
+from sidecar.base.util.caches import BoundedDict
 from sidecar.base.util.command_line import visible
 from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
 from sidecar.runtime.agent_state.lookups import (
@@ -65,6 +66,7 @@ from sidecar.runtime.workspace.rewind import Rewind
 log = logging.getLogger(__name__)
 
 _EXPLAINED_MAX = 4000
+_SEARCHED_MAX = 1000
 _KEPT_BYTES_MAX = 2 << 20
 _Replaying = Callable[[Sequence[str], bool], AbstractAsyncContextManager[Rewind | None]]
 _ONLY_THE_ANSWER = "an operator has had the agent sent only the answer to its question"
@@ -179,6 +181,7 @@ class ConversationRestorer:
         self._left: dict[str, dict[str, Json]] = {}  # see ``Run.left``: by task and by encrypted content
         self._has_read_own, self._earlier = False, EarlierTasks()
         self._affected: set[str] = set()  # see ``Run.affected``: of all tasks that were read
+        self._searched = BoundedDict[tuple[str, str], bool](_SEARCHED_MAX)
         self.on_turn: Callable[[], None] = lambda: None
         self.replaying: _Replaying = lambda *_: nullcontext()
         self._rewind: Rewind | None = None
@@ -626,7 +629,8 @@ class ConversationRestorer:
 
         async def read(task: TaskRecord) -> _Script:
             script = await self._script(task)
-            if self._runs.resumes is not None and script.entries and task.calls.has_calls:
+            may_differ = task.calls.has_calls and any(run.rehearsal.has_differed for run in self._rehearsals[-2:])
+            if self._runs.resumes is not None and script.entries and may_differ:
                 await self._runs.resumes.has_loops(task.task_id)  # it keeps them for the first model call
             return script
 
@@ -850,7 +854,7 @@ class ConversationRestorer:
         return sorted(found, key=lambda each: each[0])
 
     async def _record(self, task: str, context: str) -> TaskRecord:
-        record = TaskRecord(task, context)
+        record = TaskRecord(task, context, self._searched)
         async for entry in entries_of(self._store, task):
             record.apply(entry)
         if self._env.config.workspace.per_context:  # the sidecar has named the context to the agent

@@ -37,6 +37,7 @@ class LoopCall:
         self._is_signed = dict(step.request.headers).get("authorization", "").startswith("AWS4-")
         self._requests: RunRequests | None = None
         self._is_spliced, self.place = False, 0
+        self._needs_no_place = False
         self.outdated: list[int] = []
         self.read: Callable[[], Reply | None] = lambda: None
 
@@ -50,7 +51,9 @@ class LoopCall:
         """Loads the loops. In a resume, the place goes before the content, since it may skip rounds."""
         if (request := self._request) is None:
             return
-        self._requests = await self._resume.requests()
+        self._needs_no_place = self._is_rehearsed_exactly()
+        if not self._needs_no_place:
+            self._requests = await self._resume.requests()
         self._step.run.conversation.has_called_model = True
         await self._resume.check_own_writes()
         if self._requests is not None and (is_kept := self._requests.remembers(request)) is not None:
@@ -62,6 +65,13 @@ class LoopCall:
             if self._requests is not None and self._requests.places.lacks_memory(request):
                 await self._resume.require_review(MEMORY)
             self.take_place()
+
+    def _is_rehearsed_exactly(self) -> bool:
+        """Such a call does without the loops. Reading those of every turn would take quadratic time."""
+        if self._step.run.journal is not None or self._history.resumes:
+            return False
+        found = self._history.find(self._step.identity)
+        return found is not None and found.key == self._step.call.key
 
     def _is_given_history(self, requests: RunRequests, request: Transcript) -> bool:
         due = self._resume.due(requests, request)
@@ -129,6 +139,9 @@ class LoopCall:
 
     def _note_taken(self, recording: Recording) -> None:
         step = self._step
+        if self._needs_no_place:
+            step.run.rehearsal.has_differed |= recording.key != step.call.key  # a parallel call took its own
+            self._resume.note_rehearsed(recording.call)
         if self._request is None or self._requests is None:
             return
         match = Match.PLACE if self.place == recording.call else Match.LOOSE
