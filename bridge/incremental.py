@@ -107,6 +107,11 @@ def mapped(values: Sequence[Any], key: Hashable, change: Callable[[Any], Any], *
     return new.outputs
 
 
+def is_unchanged(values: Sequence[Any], result: Sequence[Any]) -> bool:
+    """Returns whether ``mapped`` has given an ``Array`` its own items back."""
+    return isinstance(values, Array) and isinstance(result, Array) and values.items == result.items
+
+
 def _continued(old: _Pass, inputs: list[Item], change: Callable[[Any], Any], logs: Sequence[Log]) -> _Pass:
     """Repeats a pass. An item keeps its result, also at another place, if the logs are as they were before it."""
     kept = equal_start(old.inputs, inputs)

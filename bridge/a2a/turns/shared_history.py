@@ -57,15 +57,15 @@ def _longest_text(message: Json) -> str:
 
 
 def _count(value: object, text: str) -> int:
-    count, values = 0, [value]
+    texts, values = list[str](), [value]
     for item in values:  # the list grows by the members of each container
         if isinstance(item, str):
-            count += item.count(text)
+            texts.append(item)
         elif isinstance(item, dict):
             values += item.values()
         elif isinstance(item, list):
             values += item
-    return count
+    return "\0".join(texts).count(text)  # preparing a search takes longer than searching one message
 
 
 @dataclass(slots=True)

@@ -10,7 +10,7 @@ from typing import Any, Final
 from bridge.calls.content.streams import decoded as parsed
 from bridge.calls.identity.credentials import REDACTED, redact
 from bridge.calls.identity.detector import certain_spans, hidden, is_certain_member, is_distinct, spellings
-from bridge.incremental import mapped
+from bridge.incremental import is_unchanged, mapped
 from sidecar.base.util.layers import STREAMED, as_bytes, edited, edited_frames
 
 THREAD_BYTES: Final = 256 << 10
@@ -94,7 +94,9 @@ class SecretSearch:
         if isinstance(value, dict):
             return {key: self._walk(each, key) for key, each in value.items()}
         if isinstance(value, list) and {*map(type, value)} not in ({float}, {float, int}):  # a vector is long
-            return mapped(value, (self, self._known, name), lambda each: self._walk(each, name))
+            result = mapped(value, (self, self._known, name), lambda each: self._walk(each, name))
+            # The result has none of the passes that earlier runs have made over an array.
+            return value if is_unchanged(value, result) else result
         return None if type(value) is int and is_certain_member(name, b"%d" % value) else value
 
     def _text(self, text: str, name: str) -> str:

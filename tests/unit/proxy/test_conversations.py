@@ -13,6 +13,7 @@ import pytest
 
 from benchmarks.rows.work.calls import SHAPES
 from bridge.calls.identity.keys import CallContext, CallRules, describe, outline
+from bridge.calls.stored import requests
 from bridge.calls.stored.requests import RequestWriter, StoredRequests
 from bridge.incremental import Array
 from bridge.jsontext import parse, write
@@ -203,3 +204,14 @@ def test_a_window_that_moves_quickly_stays_in_a_full_cache():
     assert is_kept(cache, "a", ROOM, range(40))
     room = 2 * cache.size
     assert all(is_kept(cache, "a", room, range(first, first + 40)) for first in range(8, 80, 8))
+
+
+def test_a_later_run_does_not_search_the_earlier_messages_again(monkeypatch):
+    searched, known = [], Conversations(is_active=lambda _: False)
+    monkeypatch.setattr(requests, "without_secrets", lambda text, _: searched.append(text) or text)
+    for count in (50, 52):
+        searched.clear()
+        data = write({"messages": [{"content": f"Message {at}. " * 20} for at in range(count)]})
+        body = known.parse(f"run {count}", data, ROOM)
+        assert str(requests.redacted_text(SecretSearch().without(body), (), set())) == data.decode()
+    assert sum(b"Message" in text for text in searched) == 2
