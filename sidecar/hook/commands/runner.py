@@ -61,7 +61,7 @@ class Runner:
         self._status: int | None = None
         self._is_reported = self._is_late = False
         self._is_traced = bool(order.get("traced_calls")) and observer.is_supported()
-        self._gate = [*os.pipe()] if self._is_traced else []  # the command waits there for its tracer
+        self._gate = os.pipe()  # the command waits there for the sidecar, and for its tracer
 
     def run(self, mask: set[int]) -> NoReturn:
         """Runs the command with a signal mask, and ends this process after the command's last one."""
@@ -94,7 +94,7 @@ class Runner:
         wakeup = signal.set_wakeup_fd(-1)
         signal.set_wakeup_fd(wakeup, warn_on_full_buffer=False)
         kept = (self._channel.fileno(), *vars(pipes).values(), wakeup, self._observer.listener)
-        close_all_but(*kept, *self._streams.descriptors, *self._gate[1:])
+        close_all_but(*kept, *self._streams.descriptors, self._gate[1])
         self._streams.start(self._on_output, lambda is_open: self._channel.send("t", is_open=is_open))
         self._observer.start(may_nest=bool(self._order["variables"].get("DHP_HOOK_CHILD")))
         if self._is_traced:
@@ -123,11 +123,14 @@ class Runner:
                 if self._order.get("marker")
                 else self._observer.install()
             )
-            self._ask("started", pid=os.getpid(), is_observed=is_observed or self._is_traced)
+            self._channel.send("u", use="started", pid=os.getpid(), is_observed=is_observed or self._is_traced)
             in_session, entered = os.pipe()
             if not (pid := os.fork()):
                 self._execute(mask, entered)
             os.close(entered)
+            self._replies.get()
+            if not self._is_traced:
+                has_written(self._gate[1], b"!")
             read(in_session)  # from now on a signal can be sent to its group
             started.put(pid)
         except OSError as error:
@@ -147,10 +150,9 @@ class Runner:
                 if callable(signal.getsignal(number)):
                     signal.signal(number, signal.SIG_DFL)
             os.close(entered)
-            if self._is_traced:
-                os.close(self._gate[1])
-                if not read(self._gate[0]):  # the runner has died
-                    os._exit(EXIT_CANNOT_RUN)
+            os.close(self._gate[1])
+            if not read(self._gate[0]):  # the runner has died
+                os._exit(EXIT_CANNOT_RUN)
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             self._command.execute(self._order["variables"])
         finally:

@@ -12,6 +12,8 @@ from bridge.calls.services.coding_agents import is_coding_agent, is_published, p
 from sidecar.base.system.processes import ZOMBIE, AccessDenied, NoSuchProcess, Process, ProcessError, cpu_time_s
 from sidecar.base.system.sockets import Ends, has_unix_socket, listening_ports, with_connection, with_listener
 from sidecar.hook.commands.processes import are_alive
+from sidecar.host.agent_side.files import real_program
+from sidecar.host.agent_side.leftovers import temporary_directories
 
 _WRAPPER_BYTES, _NATIVE_BYTES_MIN = 4096, 20 << 20
 _TRIES = 100
@@ -28,6 +30,13 @@ class Ancestry(NamedTuple):
 
     pids: list[int]
     is_of_coding_agent: bool
+
+
+def examine(
+    pid: int, argument: str, name: str, directory: str, path: str, temporary: str
+) -> tuple[Ancestry | None, str, set[str]]:
+    """Returns ``ancestry_of``, ``real_program`` and ``temporary_directories`` in one call to the keeper."""
+    return ancestry_of(pid, argument), real_program(name, directory, path), temporary_directories(temporary)
 
 
 def ancestry_of(pid: int, argument: str) -> Ancestry | None:

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from bridge.calls.services.coding_agents import is_coding_agent
@@ -44,6 +44,7 @@ class Start(NamedTuple):
         token: the value of ``DHP-Run`` for the code that starts it, if a hook knows that.
         fresh, changed, input_file: see ``bridge.steps.kinds.command``.
         real_program: the file that the first argument leads to. The sidecar adds it.
+        temporary: the directories in which it may make temporary files. The sidecar adds them.
     """
 
     pid: int
@@ -55,6 +56,7 @@ class Start(NamedTuple):
     fresh: str = ""
     changed: str = ""
     real_program: str = ""
+    temporary: Collection[str] = ()
 
     @classmethod
     def of(cls, members: Json) -> Start:

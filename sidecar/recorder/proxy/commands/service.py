@@ -23,13 +23,13 @@ from sidecar.base.errors import StoreError
 from sidecar.base.resources import memory
 from sidecar.base.system.sockets import Ends
 from sidecar.base.util.caches import BoundedDict
-from sidecar.host.agent_side import files, leftovers
+from sidecar.host.agent_side import files
 from sidecar.host.agent_side.client import AgentSideClient, KeeperLost
 from sidecar.host.agent_side.coding_agents import has_hooks, lineage_of, programs_of
 from sidecar.host.agent_side.commands import (
     Ancestry,
     all_alive,
-    ancestry_of,
+    examine,
     is_published_agent,
     runner_of_client,
     runner_of_server,
@@ -198,20 +198,22 @@ class Commands:
         with memory.Reservation(accepted=True), suppress(KeeperLost):
             await self._serve(recorder, Frames(streams))
 
-    async def _ancestry(self, start: Start) -> Ancestry:
-        if (found := await self.side.ask(ancestry_of, start.pid, self.shells.directory)) is None:
+    async def _examine(self, start: Start) -> tuple[Start, Ancestry]:
+        paths = start.directory, start.env.get("PATH", ""), start.env.get("TMPDIR", "")
+        ancestry, program, temporary = await self.side.ask(
+            examine, start.pid, self.shells.directory, start.arguments[0], *paths
+        )
+        if ancestry is None:
             raise CallRefused("unknown_origin", "the process that has started it cannot be found")
-        return found
+        return start._replace(real_program=program, temporary=temporary), ancestry
 
     async def _serve(self, recorder: Recorder, frames: Frames) -> None:
         if not (first := await frames.receive()).kind:
             return
         start = Start.of(first.members)
         try:
-            ancestry = await self._ancestry(start)
-            agent, path = ancestry.pids, start.env.get("PATH", "")
-            program = await self.side.ask(files.real_program, start.arguments[0], start.directory, path)
-            start = start._replace(real_program=program)
+            start, ancestry = await self._examine(start)
+            agent = ancestry.pids
             around = next((each for each in self._innermost_first() if each.runner in agent), None)
             outer = around if isinstance(around, ChildSession) and around.is_agent else None
             plan: Plan | Mapping[str, str | None] = self.shells.plain(start.env)
@@ -331,10 +333,9 @@ class Commands:
         absent = await ask(files.absent, named) if named else []
         identity = _identity(start, order, absent, directory, is_of_coder=is_of_coder)
         named = await ask(files.resolved, named) if named else []
-        temporary = await ask(leftovers.temporary_directories, env.get("TMPDIR", ""))
         variables = self.shells.plain(env) if order or "DHP_PROXY" not in env else self.shells.dormant(env)
         token = orderer.token if orderer is not None else start.token
-        return Plan(token, identity, order, named, temporary, (), variables, self.observes, has_no_run=False)
+        return Plan(token, identity, order, named, start.temporary, (), variables, self.observes, has_no_run=False)
 
     async def _note_coding_agent(self, recorder: Recorder, run: Run, start: Start, *facts: Fact) -> None:
         """Gives the gate the start of a coding agent. Raises as ``_note_unrecorded``."""

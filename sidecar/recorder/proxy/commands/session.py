@@ -552,11 +552,15 @@ class CommandSession(LocalPerformer):
         return run.halting and (is_held or not await self.is_worth_finishing())
 
     async def _with_leftovers(self, result: Result, end: Json, times: Sequence[int]) -> tuple[Result, bytes]:
-        ask = self._side.ask_as_agent
-        files, content, stored = await ask(leftovers.collect, end.get("scratch", ()), self._named, times)
+        ask, scratch = self._side.ask_as_agent, end.get("scratch", ())
+        has_files = scratch or self._named
+        files, content, stored = (
+            await ask(leftovers.collect, scratch, self._named, times) if has_files else ([], b"", ())
+        )
         saved, written = self._config.saves_files, [each for each in end.get("written", ()) if each not in stored]
+        left = await ask(leftovers.listed, written, self._root, has_workspace=saved) if written else []
         return result._replace(
-            files=files, left=await ask(leftovers.listed, written, self._root, has_workspace=saved), saved=saved,
+            files=files, left=left, saved=saved,
             has_more=end.get("has_more", False) or not self._is_observed,
             is_running=end.get("is_running", False),
             servers=sorted(self._used_servers), is_outside=self._is_outside,
