@@ -67,6 +67,7 @@ log = logging.getLogger(__name__)
 
 _EXPLAINED_MAX = 4000
 _SEARCHED_MAX = 1000
+_READ_AT_ONCE = 8
 _KEPT_BYTES_MAX = 2 << 20
 _Replaying = Callable[[Sequence[str], bool], AbstractAsyncContextManager[Rewind | None]]
 _ONLY_THE_ANSWER = "an operator has had the agent sent only the answer to its question"
@@ -839,32 +840,44 @@ class ConversationRestorer:
 
     async def _conversation(self, context: str, before_ms: int) -> _Conversation:
         views = await self._lookup.tasks_in(context, self._journal.handoff, self._caller)
+        idle, records = self._idle(views), list[TaskRecord]()
+        for at in range(0, len(idle), _READ_AT_ONCE):
+            batch = idle[at : at + _READ_AT_ONCE]
+            records += await asyncio.gather(*(self._read_record(view.task_id, context) for view in batch))
         tasks, later = list[TaskRecord](), list[TaskRecord]()
-        for began_ms, view in await self._in_order(views):
-            record = await self._record(view.task_id, context)
+        for record in sorted(records, key=lambda record: record.began_ms):
+            self._note(record)
             if record.was_sent:
-                (tasks if began_ms < before_ms else later).append(record)
+                (tasks if record.began_ms < before_ms else later).append(record)
         return _Conversation(tasks, later, len(views) < RESTORED_TASKS_MAX)
+
+    def _idle(self, views: Sequence[TaskView]) -> list[TaskView]:
+        idle = (view for view in reversed(views) if view.task_state in ENDS_STREAM or has_ended(view))
+        return [view for view in idle if view.task_id != self._journal.task_id]
 
     async def _in_order(self, views: Sequence[TaskView]) -> list[tuple[int, TaskView]]:
         """Returns the other tasks that are not at work, each with the time of its start."""
-        idle = (each for each in reversed(views) if each.task_state in ENDS_STREAM or has_ended(each))
-        others = (each for each in idle if each.task_id != self._journal.task_id)
-        found = [(await self._lookup.accepted_at(each.task_id), each) for each in others]
+        found = [(await self._lookup.accepted_at(each.task_id), each) for each in self._idle(views)]
         return sorted(found, key=lambda each: each[0])
 
     async def _record(self, task: str, context: str) -> TaskRecord:
+        self._note(record := await self._read_record(task, context))
+        return record
+
+    async def _read_record(self, task: str, context: str) -> TaskRecord:
         record = TaskRecord(task, context, self._searched)
         async for entry in entries_of(self._store, task):
             record.apply(entry)
         if self._env.config.workspace.per_context:  # the sidecar has named the context to the agent
             record.opened_context = ""
         record.has_late_use = bool(await self._store.get_value(LATE_TASK_KEY + task))
-        self._has_read_own |= task == self._journal.task_id
+        return record
+
+    def _note(self, record: TaskRecord) -> None:
+        self._has_read_own |= record.task_id == self._journal.task_id
         self._affected |= record.calls.affected
         for body in record.left:
             self._left.setdefault(body["after"], {})[body.get("sealed", "")] = body
-        return record
 
     async def _script(self, task: TaskRecord) -> _Script:
         turns, entries, size = TaskTurns(task.task_id), list[Entry](), 0
