@@ -8,14 +8,15 @@ passes it the notifications of its own processes.
 
 from __future__ import annotations
 
+import _ctypes
 import _socket
 import _thread
-import ctypes
 import errno
 import os
 import stat
 import struct
 import sys
+from _ctypes import _SimpleCData
 
 from .channel import SOCKET, has_written, read
 from .processes import ancestors_of, is_descendant, note_signal
@@ -85,13 +86,19 @@ _SIDECAR = os.path.abspath(SOCKET)
 """This module is imported in the socket's directory. A shell inside a command may reach a stand-in."""
 _OWN_FILES = f"{os.path.dirname(_SIDECAR)}/"
 _ADDRESS = "dhp-observer-{}"
-_libc = ctypes.CDLL(None, use_errno=True)
+
+
+# The few types of ``ctypes`` that are needed. Importing that package defines dozens, for every command.
+_Char: Any = type("_Char", (_SimpleCData,), {"_type_": "c"})
+_Int: Any = type("_Int", (_SimpleCData,), {"_type_": "i"})
+_Long: Any = type("_Long", (_SimpleCData,), {"_type_": "l"})
+_FLAGS = _ctypes.FUNCFLAG_CDECL | _ctypes.FUNCFLAG_USE_ERRNO
+_Function: Any = type("_Function", (_ctypes.CFuncPtr,), {"_flags_": _FLAGS, "_restype_": _Int})
+_Libc = type("_Libc", (), {"_handle": _ctypes.dlopen(None, 0)})
 
 
 def _call(function: str, *arguments: Any) -> int:
-    return int(
-        getattr(_libc, function)(*(ctypes.c_long(each) if type(each) is int else each for each in arguments))
-    )
+    return int(_Function((function, _Libc))(*(_Long(each) if type(each) is int else each for each in arguments)))
 
 
 def adopt_orphans() -> None:
@@ -118,10 +125,10 @@ def is_supported() -> bool:
 
 
 def _memory_of(pid: int, address: int, size: int) -> bytes:
-    buffer = ctypes.create_string_buffer(size)
-    local, remote = struct.pack("PP", ctypes.addressof(buffer), size), struct.pack("PP", address, size)
+    buffer = (_Char * size)()
+    local, remote = struct.pack("PP", _ctypes.addressof(buffer), size), struct.pack("PP", address, size)
     if _call("process_vm_readv", pid, local, 1, remote, 1, 0) != size:
-        raise OSError(ctypes.get_errno(), "the arguments cannot be read")
+        raise OSError(_ctypes.get_errno(), "the arguments cannot be read")
     return buffer.raw
 
 
@@ -181,11 +188,12 @@ class Observer:
         if not is_supported():
             return False
         column, architecture, seccomp = MACHINES[os.uname().machine]
-        code = ctypes.create_string_buffer(program := _filter(column, architecture))
-        header = struct.pack("HP", len(program) // 8, ctypes.addressof(code))
+        program = _filter(column, architecture)
+        code = (_Char * len(program)).from_buffer_copy(program)
+        header = struct.pack("HP", len(program) // 8, _ctypes.addressof(code))
         flags = _KEEP_SPECULATION | _NEW_LISTENER | (_WAIT_KILLABLE if _version() >= [5, 19] else 0)
         self.listener = _call("syscall", seccomp, _SET_FILTER, flags, header)
-        if self.listener < 0 and ctypes.get_errno() == errno.EACCES:
+        if self.listener < 0 and _ctypes.get_errno() == errno.EACCES:
             _call("prctl", _NO_NEW_PRIVILEGES, 1, 0, 0, 0)
             self.listener = _call("syscall", seccomp, _SET_FILTER, flags, header)
         return self.listener >= 0
@@ -243,7 +251,7 @@ class Observer:
                     os.close(descriptor)
 
     def _take_notice(self) -> None:
-        if _call("ioctl", self.listener, _RECEIVE, notice := ctypes.create_string_buffer(_NOTICE.size)):
+        if _call("ioctl", self.listener, _RECEIVE, notice := (_Char * _NOTICE.size)()):
             return
         above = ancestors_of(_NOTICE.unpack(notice)[1]) if self._inner else ()
         if not any(has_written(self._inner[each], notice.raw) for each in above if each in self._inner):
@@ -277,7 +285,7 @@ class Observer:
     # --- the caller's arguments -------------------------------------------------------------------------------
 
     def _integer(self, position: int) -> int:
-        return ctypes.c_int(self._arguments[position]).value
+        return _Int(self._arguments[position]).value
 
     def _path(self, place: tuple[int | None, int], *, follows: bool = False) -> str:
         """Returns an argument's absolute path without links, or "" if it names none."""
