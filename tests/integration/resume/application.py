@@ -202,7 +202,7 @@ def use(context, tool, what):  # noqa: C901
         what = loop(f"{context}-helper", [WIRE().user(f"do {what.replace('/', ' ')}")], ["mail", "pay"])
     if what.endswith("!"):
         hold()
-    return f"{tool} {what}"
+    return f"{tool} {os.getpid() if what == 'process' else what}"
 
 
 def use_all(context, orders):

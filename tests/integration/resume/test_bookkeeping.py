@@ -91,6 +91,15 @@ async def test_a_replayed_conversation_may_have_another_prompt(shop, store):
     assert (shop.payments, len(shop.calls)) == (["tea", "5"], 6)
 
 
+async def test_a_replayed_turn_may_begin_to_differ_in_a_later_call(shop):
+    await shop.begin("memory")
+    await shop.say("do add:tea add:process add:jam")
+    await shop.restart()
+    task = await shop.answer(await shop.open("do checkout:now"))
+    assert (task["metadata"][RESTORED]["mode"], is_flagged(task)) == ("replay", False)
+    assert (shop.payments, len(shop.calls)) == (["tea+process+jam"], 6)
+
+
 @pytest.mark.parametrize("store", ["memory", "jsonl"])
 @pytest.mark.parametrize("kills", [[], [4]], ids=str)
 async def test_a_turn_that_only_ends_with_input_required_needs_no_review(shop, store, kills):
