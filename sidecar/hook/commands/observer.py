@@ -94,7 +94,7 @@ _Int: Any = type("_Int", (_SimpleCData,), {"_type_": "i"})
 _Long: Any = type("_Long", (_SimpleCData,), {"_type_": "l"})
 _FLAGS = _ctypes.FUNCFLAG_CDECL | _ctypes.FUNCFLAG_USE_ERRNO
 _Function: Any = type("_Function", (_ctypes.CFuncPtr,), {"_flags_": _FLAGS, "_restype_": _Int})
-_Libc = type("_Libc", (), {"_handle": _ctypes.dlopen(None, 0)})
+_Libc = type("_Libc", (), {"_handle": _ctypes.dlopen(None)})  # type: ignore[arg-type]
 
 
 def _call(function: str, *arguments: Any) -> int:
@@ -129,7 +129,7 @@ def _memory_of(pid: int, address: int, size: int) -> bytes:
     local, remote = struct.pack("PP", _ctypes.addressof(buffer), size), struct.pack("PP", address, size)
     if _call("process_vm_readv", pid, local, 1, remote, 1, 0) != size:
         raise OSError(_ctypes.get_errno(), "the arguments cannot be read")
-    return buffer.raw
+    return bytes(buffer)
 
 
 def text_of(pid: int, address: int) -> str:
@@ -285,7 +285,7 @@ class Observer:
     # --- the caller's arguments -------------------------------------------------------------------------------
 
     def _integer(self, position: int) -> int:
-        return _Int(self._arguments[position]).value
+        return int(_Int(self._arguments[position]).value)
 
     def _path(self, place: tuple[int | None, int], *, follows: bool = False) -> str:
         """Returns an argument's absolute path without links, or "" if it names none."""
