@@ -18,7 +18,7 @@ from bridge.admission import REPLAYED_AGENT, Exempt, Verb, as_journalled, is_dec
 from bridge.advice import repeatable_option
 from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.calls.stored.ledger import OPEN_QUESTION, CallLedger, CallPhase
-from bridge.calls.stored.passages import is_passage
+from bridge.calls.stored.passages import is_passage, text_of
 from bridge.errors import FormatNewer
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import Json, parse_stored
@@ -84,6 +84,7 @@ class TaskRecord:
 
     Attributes:
         context: the id by which the agent knows its conversation.
+        searched: whether a passage has a context's id, by its hash and that id. A conversation's tasks share it.
         began_ms, last_message_ms: when its first and its last message were journalled.
         bound: body of its last ``bound`` entry that is not the start of a run.
         processes: the launched processes that have had one of its messages.
@@ -107,6 +108,7 @@ class TaskRecord:
 
     task_id: str
     context: str = ""
+    searched: dict[tuple[str, str], bool] = field(default_factory=dict, compare=False, repr=False)
     began_ms: int = 0
     last_message_ms: int = 0
     calls: CallLedger = field(default_factory=CallLedger)
@@ -163,10 +165,13 @@ class TaskRecord:
             self.was_stopped |= not self.is_asking
         elif data is not None and kind is Kind.EVENT and self.is_asking:
             self.is_asking = state_of(parse_stored(data)["event"]) == INPUT_REQUIRED
+        elif data is not None and is_passage(entry):
+            if (key := (entry.body_hash, self.context)) not in self.searched:
+                self.searched[key] = _names(text_of(parse_stored(data)), self.context)
+            self.names_context |= self.searched[key]
         elif data is not None and kind is Kind.CALL:
             self.names_context |= _names(data.decode(errors="replace"), self.context)
-            if not is_passage(entry):
-                self._call(data)
+            self._call(data)
         elif data is not None and kind in _READ:
             self._apply(kind, parse_stored(data), entry.at)
 
