@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 import httptools
 import uvicorn
@@ -87,6 +87,8 @@ class BoundedHttp(HttpToolsProtocol):
     chunk extensions.
     """
 
+    accepted: ClassVar[int] = 0
+    """How many connections the servers of this process have accepted."""
     used_at = float("-inf")
     """When a response last ended, on the event loop's clock."""
     _head_bytes = 0
@@ -112,6 +114,7 @@ class BoundedHttp(HttpToolsProtocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Accepts a connection, or responds with 503 if there are too many."""
         super().connection_made(transport)
+        BoundedHttp.accepted += 1
         if (encrypted := transport.get_extra_info("ssl_object")) is not None:
             self._tls = asgi_extension(encrypted)
         if len(self.connections) > self._connections_max:

@@ -16,7 +16,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from textwrap import dedent
 from typing import NamedTuple
-from urllib.parse import unquote_plus
+from urllib.parse import parse_qsl, unquote_plus
 
 import httpx
 import pytest
@@ -67,7 +67,7 @@ class Server(ThreadingHTTPServer):
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True)
         self.port, self.seen, self.notes = self.server_port, [], []
-        self.foreign_token = ""
+        self.foreign_token, self.foreign_questions = "", []
         self.drawn, self.follows, self._values = [], True, {}
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
@@ -120,6 +120,7 @@ class Handler(BaseHTTPRequestHandler):
         elif self.path == "/.dhp/values":
             answer = json.dumps(self.server.exchange_values(headers["dhp-run"], json.loads(body))).encode()
         elif self.path.startswith("/.dhp/foreign?peer=") and self.server.foreign_token:
+            self.server.foreign_questions.append(dict(parse_qsl(self.path.partition("?")[2])))
             answer = json.dumps({"token": self.server.foreign_token}).encode()
         elif self.path.startswith("/.dhp/note?"):
             self.server.notes.append(unquote_plus(self.path.partition("=")[2]))

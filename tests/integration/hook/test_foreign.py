@@ -1,6 +1,10 @@
 """A foreign request's token goes with what it awaits or hands to a thread, and not with a loop that it starts."""
 
+import socket
+import struct
 import subprocess
+from contextlib import closing
+from http.client import HTTPConnection
 from textwrap import dedent
 
 import httpx
@@ -116,6 +120,34 @@ def test_servers_tell_the_requests_on_one_connection_apart(python, proxy, server
         for headers in MESSAGES:
             client.get(f"http://127.0.0.1:{port}", headers=headers).raise_for_status()
     assert [each.run for each in proxy.seen] == EXPECTED
+
+
+def tokens_named_from_one_port(proxy, port):
+    """Returns the hook's ``after`` for two requests on one connection, and for one on the next from that port."""
+    own = "127.0.0.1", free_port()
+    for count in (2, 1):
+        with closing(HTTPConnection("127.0.0.1", port, timeout=60, source_address=own)) as client:
+            client.connect()
+            client.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # frees the port
+            for _ in range(count):
+                client.request("GET", "/")
+                client.getresponse().read()
+    return [each.get("after") for each in proxy.foreign_questions]
+
+
+@both_loops()
+def test_a_connections_last_token_is_not_named_for_a_new_one_from_its_port(python, proxy):
+    port = python("c3", HANDLE + dedent(SERVERS["uvicorn"]) + "result = port")
+    assert tokens_named_from_one_port(proxy, port) == [None, TOKEN, None]
+
+
+def test_in_node_a_connections_last_token_is_not_named_for_a_new_one_from_its_port(node, proxy):
+    code = """
+        const server = require('http').createServer(async (request, response) => response.end(await post('call')));
+        await new Promise((done) => server.listen(0, '127.0.0.1', done));
+        return server.address().port;
+    """
+    assert tokens_named_from_one_port(proxy, node("c3", code)) == [None, TOKEN, None]
 
 
 WSGI_SERVERS = {

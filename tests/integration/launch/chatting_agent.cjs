@@ -42,6 +42,9 @@ async function exchange(port, text) {
   socket.destroy();
 }
 
+/** @param {string} port @param {string} who */
+const chatAt = (port, who) => exchange(Number(port), `POST /chat HTTP/1.0\r\nContent-Length: ${who.length + 4}\r\n\r\n${who} pay`);
+
 async function work() {
   for (;;) {
     await sleep(10);
@@ -93,7 +96,8 @@ const actions = {
   own_front: (who) => post(`${require('node:fs').readFileSync('../front', 'utf8')}/chat`, `${who} pay`),
   own_command: (who) => run('curl', ['-sf', '-d', `${who} pay`, `${OWN}/chat`]),
   own_direct: (who) => run('curl', ['--noproxy', '*', '-sfd', `${who} pay`, `${OWN}/chat`]),
-  own_socket: (who) => exchange(Number(PORT), `POST /chat HTTP/1.0\r\nContent-Length: ${who.length + 4}\r\n\r\n${who} pay`),
+  own_socket: (who) => chatAt(PORT, who),
+  own_front_socket: (who) => chatAt(new URL(fs.readFileSync('../front', 'utf8')).port, who),
 };
 
 /** @param {string} text */

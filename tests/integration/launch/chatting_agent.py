@@ -146,10 +146,13 @@ class Actions:
         curl = await asyncio.create_subprocess_exec("curl", "--noproxy", "*", "-sfd", f"{who} pay", f"{OWN}/chat")
         assert not await curl.wait()
 
-    async def own_socket(who):
-        reader, writer = await asyncio.open_connection("127.0.0.1", PORT)
+    async def own_socket(who, port=PORT):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(f"POST /chat HTTP/1.0\r\nContent-Length: {len(who) + 4}\r\n\r\n{who} pay".encode())
         assert b" 200 " in await reader.read()
+
+    async def own_front_socket(who):
+        await Actions.own_socket(who, httpx.URL(Path("../front").read_text("utf-8")).port)
 
 
 async def act(text):

@@ -176,6 +176,19 @@ async def test_a_request_that_names_a_task_is_not_foreign(world):
     assert "/pay/approver" in await world.stored(task)
 
 
+@pytest.mark.parametrize("way", ["own_socket", "own_front_socket"])
+async def test_the_agents_request_to_itself_is_not_foreign_after_a_visitor_has_come_the_same_way(world, way):
+    task = await world.begin(f"{way}_beside wait")
+    for url in (world.url, world.sidecar.url):
+        await world.post(f"{url}/chat", "visitor pay")
+    await world.finish(task, f"{way}_beside")
+    assert "visitor" not in await world.stored(task)
+
+    task = await world.begin(f"{way} {way} wait")
+    await world.finish(task, way)
+    assert f"/pay/{way}" in await world.stored(task)
+
+
 async def test_a_chat_works_after_a_cancel(world):
     task = await world.begin("canceled pay wait")
     await world.stage.rpc(world.sidecar, "CancelTask", {"id": task})

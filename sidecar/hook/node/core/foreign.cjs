@@ -8,6 +8,8 @@ const PATHS_MAX = 256;
 const TOKEN = /^fr[0-9a-f]{32}$/;
 /** @type {Set<string>} The paths at which the sidecar has sent messages. A client of A2A 0.3 names no version. */
 const a2aPaths = new Set();
+/** @type {WeakMap<object, string>} By connection, the token of its last foreign request. */
+const lastTokens = new WeakMap();
 
 /** An incoming request that may be foreign. The sidecar is asked only if it makes a call. */
 class Request {
@@ -17,19 +19,24 @@ class Request {
   #sender;
   /** @type {string | undefined} */
   #token;
+  #connection;
   #isLent = false;
   isOpen = true;
   hasClient = true;
 
-  /** @param {{ peer: string, target: string }} question @param {string | undefined} sender */
-  constructor(question, sender) {
-    [this.#question, this.#sender] = [question, sender];
+  /** @param {{ peer: string, target: string }} question @param {string | undefined} sender @param {object} connection */
+  constructor(question, sender, connection = {}) {
+    [this.#question, this.#sender, this.#connection] = [question, sender, connection];
   }
 
   /** Its token, or '' if it is not foreign or has been answered. The first read blocks. */
   get token() {
     if (!this.isOpen) return '';
-    return (this.#token ??= proxy.report('foreign', this.#question, this.#sender)?.token ?? '');
+    if (this.#token !== undefined) return this.#token;
+    const question = { ...this.#question, after: lastTokens.get(this.#connection) ?? '' };
+    const token = proxy.report('foreign', question, this.#sender)?.token ?? '';
+    lastTokens.set(this.#connection, token);
+    return (this.#token = token);
   }
 
   /**
@@ -70,7 +77,7 @@ function requestOf(headers, target, socket) {
   // Middleware may check or log the caller when the sidecar looks at a task or at the card.
   if (headers['dhp-poll'] && !token && !proxy.COMMAND) return new Request({ peer: 'sidecar', target: path.slice(0, 1000) || '/' }, token);
   if (proxy.COMMAND || headers['a2a-version'] || a2aPaths.has(path) || (token && !TOKEN.test(token))) return undefined;
-  return new Request({ peer: `${socket?.remoteAddress}:${socket?.remotePort}`, target: target.slice(0, 1000) }, token);
+  return new Request({ peer: `${socket?.remoteAddress}:${socket?.remotePort}`, target: target.slice(0, 1000) }, token, socket);
 }
 
 module.exports = { Request, TOKEN, requestOf };

@@ -3,6 +3,7 @@
 A hook asks ``GET /.dhp/foreign?peer=HOST:PORT&target=`` before such a request's first call. The answer has a
 ``token`` if the request is foreign, which the hook sends in place of a run's. A program that the request starts
 has it as the proxy's user, between the hook's reports ``?lent=`` and ``?ended=``. An unknown token counts as none.
+With ``&after=``, the hook names the token of the last foreign request on the same connection.
 """
 
 from __future__ import annotations
@@ -11,11 +12,13 @@ import re
 import secrets
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from bridge.calls.identity.attribution import is_run_token, quoted_run, traces_of
 from bridge.calls.identity.keys import Call
 from bridge.calls.services.apis import MODELS
+from sidecar.base.net.server import BoundedHttp
 from sidecar.base.records import Json
 from sidecar.base.util.caches import BoundedDict
 from sidecar.host.agent_side.sockets import is_outsider
@@ -32,12 +35,23 @@ _ID_LENGTH_MIN = 8
 _A2A_PATH = re.compile(r"/message:(send|stream)|/tasks/[^/]+:(cancel|subscribe)|\.A2AService/")
 
 
+class _Outsider(NamedTuple):
+    """A client that a search has found outside the agent's processes.
+
+    Its connection stays an outsider's. But it may pass on the agent's requests once the agent has connected to the
+    sidecar, so the result holds only until the sidecar accepts another connection.
+    """
+
+    peer: str
+    accepted: int
+
+
 class ForeignRequests:
     """Decides which requests are foreign. In doubt, a request is not."""
 
     def __init__(self, env: Environment, agent: LocalAgent, runs: Runs) -> None:
         self._env, self._agent, self._runs = env, agent, runs
-        self._tokens = BoundedDict[str, None](TOKENS_MAX)
+        self._tokens = BoundedDict[str, _Outsider | None](TOKENS_MAX)
         self._open_paths: list[str] = []
 
     def __contains__(self, token: str) -> bool:
@@ -81,15 +95,17 @@ class ForeignRequests:
         is_unmarked = (runs.active or runs.zombies) and not self._agent.gets_tokens
         if self._env.config.offline or is_unmarked or _A2A_PATH.search(target) or self._names_task(target):
             return {}
-        if sender not in self and (
-            self._may_have_returned(target) or not await self._is_outsider(report.get("peer", ""))
-        ):
-            return {}
+        client = None
+        if sender not in self:
+            client = _Outsider(report.get("peer", ""), BoundedHttp.accepted)
+            is_known = self._tokens.get(report.get("after", "")) == client
+            if self._may_have_returned(target) or not (is_known or await self._is_outsider(client.peer)):
+                return {}
         self._agent.process.note_irreplaceable("")
-        return self._new_token()
+        return self._new_token(client)
 
-    def _new_token(self) -> Json:
-        self._tokens[token := PREFIX + secrets.token_hex(16)] = None
+    def _new_token(self, client: _Outsider | None = None) -> Json:
+        self._tokens[token := PREFIX + secrets.token_hex(16)] = client
         return {"token": token}
 
     async def _is_outsider(self, peer: str) -> bool:

@@ -20,6 +20,11 @@ _PATHS_MAX = 256
 _SIDECAR = "sidecar"
 _a2a_paths: set[str] = set()
 """The paths at which the sidecar has sent messages. A client of A2A 0.3 names no version."""
+_last_tokens: dict[int, tuple[object, str]] = {}
+"""By the id of a client's address: that object, and the token of its last foreign request.
+
+Most servers keep one such object for each connection. An equal address is not enough, because ports are reused.
+"""
 marks_probes: list[bool] = []
 """Filled by an adapter that must know the requests with ``is_probe``. Otherwise those are not followed."""
 
@@ -29,19 +34,25 @@ class Request:
 
     Attributes:
         peer: the client's ``HOST:PORT``, or "" while that is not known.
+        address: the object in which the server has given that.
         is_probe: it asks for the card, polls, or is one of A2A without a run. It is foreign only if it is
             the sidecar's own look at a task, whose peer is ``_SIDECAR``.
     """
 
-    def __init__(self, target: str, peer: str, sender: str, *, is_probe: bool = False) -> None:
-        self.peer, self._target, self._sender = peer, target, sender
+    def __init__(
+        self, target: str, peer: str, sender: str, address: object = None, *, is_probe: bool = False
+    ) -> None:
+        self.peer, self._target, self._sender, self.address = peer, target, sender, address
         self.is_open, self._is_lent, self.is_probe = True, False, is_probe
         self._token: str | None = "" if is_probe and not peer else None
 
     def token(self) -> str:
         """Returns its token, or "" if it is not foreign. The first call blocks."""
         if self._token is None and (self.peer or self._sender):
-            self._token = self._ask("peer", self.peer, target=self._target[:1000]).get("token", "")
+            _, after = _last_tokens.pop(id(self.address), (None, ""))
+            self._token = self._ask("peer", self.peer, target=self._target[:1000], after=after).get("token", "")
+            if self._token and self.address:
+                reports.remember(_last_tokens, id(self.address), (self.address, self._token))
         return self._token or ""
 
     def lend(self, env: Mapping[str, str]) -> dict[str, str]:
@@ -86,5 +97,6 @@ def request_of(header: Function, target: str, peer: Any) -> Request | None:
         return Request(target, "", "", is_probe=True)
     if runs.IS_COMMAND or is_a2a or (token and not runs.is_foreign(token)):
         return None
-    has_peer = type(peer) in (tuple, list) and len(peer) > 1 and peer[1]
-    return Request(target, f"{peer[0]}:{peer[1]}" if has_peer else "", token)
+    if type(peer) in (tuple, list) and len(peer) > 1 and peer[1]:
+        return Request(target, f"{peer[0]}:{peer[1]}", token, peer)
+    return Request(target, "", token)
