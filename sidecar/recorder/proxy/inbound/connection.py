@@ -153,10 +153,8 @@ class Connection:
 
     async def finish(self, status: int, headers: Headers, body: bytes) -> None:
         """Writes the connection's last response."""
-        await self._send(_head(status, [*headers, ("content-length", str(len(body))), ("connection", "close")]))
-        if self._method != b"HEAD":
-            await self._send(h11.Data(body))
-        await self._send(h11.EndOfMessage())
+        head = _head(status, [*headers, ("content-length", str(len(body))), ("connection", "close")])
+        await self._send(head, h11.Data(b"" if self._method == b"HEAD" else body), h11.EndOfMessage())
         await self.linger()
 
     async def linger(self) -> None:
@@ -225,8 +223,8 @@ class Connection:
             raise Refusal(error.error_status_hint, "proxy_bad_request", text) from None
         return event
 
-    async def _send(self, event: h11.Event) -> None:
-        await self._write(self._http.send(event) or b"")
+    async def _send(self, *events: h11.Event) -> None:
+        await self._write(b"".join([self._http.send(event) or b"" for event in events]))
 
     async def _write(self, data: bytes) -> None:
         if self._writer.is_closing():
