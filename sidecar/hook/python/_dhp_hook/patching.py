@@ -98,17 +98,13 @@ def without_own_frames(error: BaseException) -> None:
 class StandIn:
     """Replaces a built-in function or method. It passes for that, and does not become a method in a class."""
 
-    __slots__ = ("__weakref__", "_call", "_original")
+    __slots__ = ("__call__", "__weakref__", "_original")  # as a slot, ``__call__`` costs no frame
 
     def __init__(self, original: Any, call: Function) -> None:
-        self._original, self._call = original, call
-
-    @property
-    def __call__(self) -> Function:  # this saves a frame
-        return self._call
+        self._original, self.__call__ = original, call
 
     def __getattribute__(self, name: str) -> Any:
-        if name in ("_original", "_call", "__call__", "__get__", "__reduce__", "__reduce_ex__"):
+        if name in ("_original", "__call__", "__get__", "__reduce__", "__reduce_ex__"):
             return object.__getattribute__(self, name)
         return getattr(object.__getattribute__(self, "_original"), name)
 

@@ -44,10 +44,10 @@ def _inherit(run: runs.Run, value: Any, reading: Any) -> None:
 def _drawn(run: runs.Run, frame: Any, name: str, value: Any) -> Any:
     """Returns the reading that the code in a frame gets: an earlier run's, or the one that was just taken."""
     frame, origin, _ = askers.of(frame)
-    is_stored_anyway = type(value) in (float, int, str)
     if origin == "hook" or frame is None:
         return value
-    is_stamp = frame.f_code.co_filename in askers.file_writers
+    is_stored_anyway = type(value) in (float, int, str)
+    is_stamp = origin != "agent" and frame.f_code.co_filename in askers.file_writers
     if origin == "python" and is_stored_anyway and not is_stamp:
         return value
     if (drawn := draws.of(run)) is None or ((origin == "agent" or is_stamp) and drawn.is_repeated(frame)):
@@ -82,9 +82,12 @@ def _with_fields(value: Any, fields: "list[Any]") -> Any:
     return type(value)(fields) if isinstance(value, tuple) else value.replace(**dict(zip(_FIELDS, fields)))
 
 
-def note_text(run: runs.Run, text: str) -> None:
+def note_text(run: runs.Run, text: str, reading: Any = None) -> None:
+    """Notes a rendering of the clock, and the reading behind it if that is known."""
     if (text := text.strip()) not in run.texts:
         run.remember(run.texts, text, None)
+    if reading is not None and run.drawn is not None and id(reading) in run.drawn.sources:
+        _inherit(run, text, reading)
 
 
 def note_reading(run: runs.Run, value: Any, *_: Any) -> None:
@@ -95,11 +98,9 @@ def note_reading(run: runs.Run, value: Any, *_: Any) -> None:
             text = isoformat(value)
         except (TypeError, ValueError, NotImplementedError):  # the program's own tzinfo is broken
             return
-        note_text(run, text)
-        _inherit(run, text, value)
+        note_text(run, text, value)
         if text.endswith("+00:00"):
-            note_text(run, text[:-6] + "Z")
-            _inherit(run, text[:-6] + "Z", value)
+            note_text(run, text[:-6] + "Z", value)
 
 
 ISOFORMAT: "dict[type, Function]" = {}
@@ -122,10 +123,9 @@ def replaced(run: runs.Run, value: Any, args: "tuple[Any, ...]", kwargs: "dict[s
 
 
 def rendered(run: runs.Run, text: str, args: "tuple[Any, ...]", _: object) -> None:
-    if id(args[0]) in run.dates:
-        note_text(run, text)
-        _inherit(run, text, args[0])
-    if id(args[0]) in start.notes.dates:
+    if (key := id(args[0])) in run.dates:
+        note_text(run, text, args[0])
+    if key in start.notes.dates:
         note_text(start.notes, text)
 
 

@@ -16,7 +16,7 @@ else:
     draws = Lazy("drawn.draws")
     keys = Lazy("drawn.keys")
 
-_harmless = Harmless("an id cannot be replayed")
+harmless = Harmless("an id cannot be replayed")
 UNNAMED_MAX = 50_000
 _SERVERS = ("a2a.server.", "fasta2a.task_manager", "fasta2a.storage", "langgraph_api.", "langgraph_runtime")
 """The modules that name an A2A server's own tasks and contexts. A second task must not get the same id."""
@@ -120,7 +120,7 @@ def cover_generators(owner: Any, *names: str) -> None:
     def generate(original: Function, /, *args: Any, **kwargs: Any) -> Any:
         new = original(*args, **kwargs)
         if (run := runs.current()) is not None and type(new) not in (int, bytes) and not is_mocked():
-            with _harmless:
+            with harmless:
                 given = [each for each in (*args, *kwargs.values()) if type(each) in keys.PLAIN]
                 kind = original.__name__ + (keys.digest(given) if given else "")
                 if (text := draws.drawn_id(run, _caller_of_patch(), kind, str(new))) != str(new):
@@ -139,7 +139,7 @@ def cover_constructor(kind: Any, argument_of: Function) -> None:
     def create(original: Function, made: Any, /, *args: Any, **kwargs: Any) -> None:
         original(made, *args, **kwargs)
         if not (args or kwargs) and (run := runs.current()) is not None and not is_mocked():
-            with _harmless:
+            with harmless:
                 if (text := draws.drawn_id(run, _caller_of_patch(), kind.__name__, str(made))) != str(made):
                     original(made, argument_of(text))
 

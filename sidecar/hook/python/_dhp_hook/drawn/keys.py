@@ -25,6 +25,7 @@ _INLINED = ("<listcomp>", "<setcomp>", "<dictcomp>")
 _UNSTABLE = r"[0-9a-fA-F]{8}(-?[0-9a-fA-F]{4}){3}-?[0-9a-fA-F]{12}|\d{4}-\d\d-\d\d|\d\d:\d\d[\d:.]*|\d{10}[\d.]*"
 _CACHED_MAX, _CACHED_BYTES_MAX = 512, 2048
 _names: dict[object, list[str]] = {}
+_functions: dict[int, _Function] = {}
 
 
 def digest(value: object) -> str:
@@ -53,22 +54,35 @@ def stable(value: Any, directory: str = "", depth: int = 2) -> object:
     return None
 
 
-def _callers(frame: Any) -> list[tuple[Any, list[object]]]:
+class _Function:
+    """What a key needs to know of a frame's code. It keeps that code, so that its id is not used again."""
+
+    def __init__(self, frame: Any) -> None:
+        code, module = frame.f_code, str(frame.f_globals.get("__name__"))
+        self.code, self.is_inlined = code, code.co_name in _INLINED
+        self.is_scheduler, self.in_library = module.startswith(_SCHEDULERS), _is_library(frame)
+        self.is_counted = frame.f_globals.get("__package__") not in PACKAGES and module != "subprocess"
+        count = code.co_argcount + code.co_kwonlyargcount + bool(code.co_flags & 4) + bool(code.co_flags & 8)
+        self.parameters = () if self.is_inlined else code.co_varnames[:count]  # that has only its iterator
+
+
+def _callers(frame: Any) -> list[tuple[Any, _Function, list[object]]]:
     """Returns the frames that make a key, with their arguments. Callers tell apart a helper without any."""
-    found: list[tuple[Any, list[object]]] = []
+    found: list[tuple[Any, _Function, list[object]]] = []
     in_agent = False
     while frame is not None and len(found) < 2 * FRAMES_MAX:
-        code, names = frame.f_code, frame.f_globals
-        module, in_library = str(names.get("__name__")), "-packages/" in code.co_filename
-        if module.startswith(_SCHEDULERS) or (in_agent and in_library):  # a framework's arguments may vary
+        if (function := _functions.get(id(frame.f_code))) is None:
+            if len(_functions) >= runs.VALUES_MAX:
+                _functions.clear()
+            function = _functions[id(frame.f_code)] = _Function(frame)
+        if function.is_scheduler or (in_agent and function.in_library):  # a framework's arguments may vary
             break
-        if names.get("__package__") not in PACKAGES and module != "subprocess":
-            count = code.co_argcount + code.co_kwonlyargcount + bool(code.co_flags & 4) + bool(code.co_flags & 8)
-            has_plain = count and code.co_name not in _INLINED  # a comprehension has only its iterator
-            arguments = [*map(_copy, map(locals_of(frame).get, code.co_varnames[:count]))] if has_plain else []
-            found.append((frame, arguments))
-            in_agent = not in_library
-            if any(map(stable, arguments)):
+        if function.is_counted:
+            names = function.parameters
+            arguments = [*map(_copy, map(locals_of(frame).get, names))] if names else []
+            found.append((frame, function, arguments))
+            in_agent = not function.in_library
+            if names and any(map(stable, arguments)):
                 break
         frame = frame.f_back
     return found
@@ -78,15 +92,20 @@ def _sites(frame: Any) -> list[Any]:
     """Returns the call site of each of a frame's callers, with the values of its loop variables and arguments."""
     found: list[Any] = []
     inner: list[Any] = []
-    for caller_frame, arguments in _callers(frame):
+    for caller_frame, function, arguments in _callers(frame):
         inner.append(caller_frame)
-        if caller_frame.f_code.co_name not in _INLINED:
+        if not function.is_inlined:
             name, variables = sites.of(inner[0])
-            scopes = [locals_of(each) for each in inner] if variables else []
-            values = [next((scope[each] for scope in scopes if each in scope), None) for each in variables]
-            found.append((name, [*map(_copy, values)], arguments))
+            found.append((name, _values_of(variables, inner) if variables else [], arguments))
             inner = []
     return found[:FRAMES_MAX]
+
+
+def _values_of(variables: tuple[str, ...], frames: list[Any]) -> list[object]:
+    scope: dict[str, Any] = {}
+    for frame in reversed(frames):
+        scope.update(locals_of(frame))
+    return [*map(_copy, map(scope.get, variables))]
 
 
 def _stable_parts(values: list[object], directory: str = "") -> list[object]:
@@ -180,7 +199,7 @@ def next_scope(run: runs.Run) -> str:
     """Returns the scope of a child process. A tool command finds it without reading its source, which is slow."""
     if not runs.IS_COMMAND:
         return "_".join(next_keys(run))
-    frames = [(each.f_code.co_name, _stable_parts(given)) for each, given in _callers(caller())[:FRAMES_MAX]]
+    frames = [(each.code.co_name, _stable_parts(given)) for _, each, given in _callers(caller())[:FRAMES_MAX]]
     with runs.lock:
         place = digest(frames)
         count = run.counters[place] = run.counters.get(place, -1) + 1
@@ -195,9 +214,10 @@ def keys_at(run: runs.Run, frame: Any, directory: str) -> list[str]:
     """
     exact, moved = _cached(_places_of_id, run.scope, _sites(frame), directory)
     with runs.lock:
-        counters = run.counters
-        counters[exact], counters[moved] = counters.get(exact, -1) + 1, counters.get(moved, -1) + 1
-        return [f"{exact}-{counters[exact]}", f"{moved}-{counters[moved]}"]
+        first, second = run.counters.get(exact, -1) + 1, run.counters.get(moved, -1) + 1
+        run.counters[exact], run.counters[moved] = first, second
+    key = f"{exact}-{first}"
+    return [key, key if moved == exact else f"{moved}-{second}"]
 
 
 def _places_of_id(scope: str, found: list[Any], directory: str) -> list[str]:

@@ -33,7 +33,7 @@ _known: dict[tuple[int, int], tuple[object, Site]] = {}
 
 def of(frame: Any) -> Site:
     """Returns the name of a frame's call site, and the variables of the loops around it."""
-    code, at = frame.f_code, (id(frame.f_code), frame.f_lasti)
+    at = id(code := frame.f_code), frame.f_lasti
     if (known := _known.get(at)) is None:
         try:
             place, variables = _in_source(frame)

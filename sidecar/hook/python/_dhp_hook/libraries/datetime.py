@@ -24,6 +24,11 @@ from ..patching import StandIn
 if TYPE_CHECKING:
     from ..drawn.clocks import Observer
 
+_original_of, _call_of = (vars(StandIn)[slot].__get__ for slot in ("_original", "__call__"))
+"""These read the slots without a call of ``__getattribute__``."""
+_constructors: "dict[tuple[Any, type], StandIn]" = {}
+"""The bound constructors of the native classes. A subclass is not kept alive."""
+
 
 class _Method(StandIn):
     """Replaces a method of a class in ``datetime``. An object that is no reading gets the original."""
@@ -33,24 +38,26 @@ class _Method(StandIn):
     def __get__(self, instance: Any, owner: Any = None) -> Any:
         if instance is None:
             return self
-        bound = self._original.__get__(instance, owner)
-        if id(instance) not in start.notes.dates and (
-            (run := work().run) is None or id(instance) not in run.dates
-        ):
-            return bound
-        return StandIn(bound, _Bound(self._call, instance))
+        bound, key = _original_of(self).__get__(instance, owner), id(instance)
+        if key in start.notes.dates or ((run := work().run) is not None and key in run.dates):
+            return StandIn(bound, _Bound(_call_of(self), instance))
+        return bound
 
 
 class _Constructor(StandIn):
-    """Replaces a class method in ``datetime``. Its ``_call`` is the observer."""
+    """Replaces a class method in ``datetime``. Its ``__call__`` is the observer."""
 
     __slots__ = ()
 
     def __get__(self, instance: Any, owner: Any = None) -> Any:
-        bound, observer = self._original.__get__(instance, owner), self._call
+        original, is_native = _original_of(self), type(owner) is type and owner in ISOFORMAT
+        if is_native and (known := _constructors.get((original, owner))) is not None:
+            return known
+        bound, observer = original.__get__(instance, owner), _call_of(self)
         name = bound.__name__ if observer is note_reading else ""
         if name != "utcnow":
-            return StandIn(bound, observed(bound, observer, name, count=1))
+            made = StandIn(bound, observed(bound, observer, name, count=1))
+            return _constructors.setdefault((original, owner), made) if is_native else made
         # Python warns of this one. With no frame of ours below it, the warning names the program's line.
         return StandIn(
             bound, map(observed(lambda value: value, observer, name, count=1), iter(bound, None)).__next__

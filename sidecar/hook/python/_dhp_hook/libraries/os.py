@@ -23,7 +23,7 @@ SECRET_BYTES_MAX = 1024
 
 def patch_urandom(module: Any) -> None:
     """Covers ``os.urandom``."""
-    original = module.urandom
+    original, harmless = module.urandom, Harmless("a random value cannot be replayed")
 
     def urandom(*args: Any, **kwargs: Any) -> Any:
         try:
@@ -36,7 +36,7 @@ def patch_urandom(module: Any) -> None:
             return (bytes.fromhex(earlier), earlier) if earlier else (new, new.hex())
 
         if (run := runs.current()) is not None and 0 < len(new) <= SECRET_BYTES_MAX:
-            with Harmless("a random value cannot be replayed"):
+            with harmless:
                 for result in draws.drawn_secret(run, sys._getframe().f_back, f"urandom{len(new)}", draw):
                     return result
                 if run.rerun and (drawn := draws.of(run)) is not None:

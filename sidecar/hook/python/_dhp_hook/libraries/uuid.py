@@ -1,9 +1,9 @@
 """Covers ``uuid``."""
 
 from .. import runs
-from ..drawn.ids import cover_generators, is_mocked, replayed
+from ..drawn.ids import cover_generators, harmless, is_mocked, replayed
 from ..lazy import Any, Function
-from ..patching import Harmless, wrap
+from ..patching import wrap
 
 
 def patch(module: Any) -> None:
@@ -14,7 +14,7 @@ def patch(module: Any) -> None:
     def uuid4(original: Function) -> Any:
         new = original()
         if (run := runs.current()) is not None:
-            with Harmless("an id cannot be replayed"):
+            with harmless:
                 if not is_mocked() and (chosen := replayed(run, text := str(new))) != text:
                     return module.UUID(chosen)
         return new
