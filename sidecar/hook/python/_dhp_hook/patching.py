@@ -17,6 +17,8 @@ else:
 _SUBPACKAGES = ("database", "drawn", "encoding", "libraries", "network", "programs", "uses", "work")
 PACKAGES = (__package__, *(f"{__package__}.{each}" for each in _SUBPACKAGES))
 """A frame is the hook's own if its module is in one of these packages."""
+identity: "Callable[[object], int]" = object.__hash__
+"""Tells live objects apart, as ``id`` does. That is an audit event, which costs as much as several calls."""
 _FRAMES_MAX = 16
 _OPTIMIZED, _COROUTINE = 0x1, 0x80
 _Builtin, _Function, _Frame = type(len), type(lambda: None), type(sys._getframe())

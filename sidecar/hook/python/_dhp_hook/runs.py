@@ -61,7 +61,7 @@ class Run:
         drivers: the loaded drivers that it has been told of.
         answers: its ``reports.Answers``, once it has reported a use to the gate.
         watched: the files that it must not read without the sidecar's word.
-        dates: the objects that hold a clock reading, by ``id``.
+        dates: the objects that hold a clock reading, by ``patching.identity``.
         seconds: the readings of ``time.time()``, each with whether a library took it.
         ticks: the readings of ``time.perf_counter()``; see ``timings``.
         jobs: while it has recorded waits, its functions for other threads, each with its thread once it runs.

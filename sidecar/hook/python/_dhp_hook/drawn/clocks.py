@@ -4,7 +4,7 @@ import sys
 
 from .. import runs
 from ..lazy import TYPE_CHECKING, Any, Callable, Function, Lazy
-from ..patching import Harmless, without_own_frames
+from ..patching import Harmless, identity, without_own_frames
 from . import start
 
 if TYPE_CHECKING:
@@ -31,7 +31,15 @@ def origin_of_caller() -> str:
 def handle(value: Any) -> object:
     """Returns the key of a reading or a rendering in ``Draws.sources``."""
     kind = type(value)
-    return value.strip() if kind is str else value if kind is float else value / 1e9 if kind is int else id(value)
+    return (
+        value.strip()
+        if kind is str
+        else value
+        if kind is float
+        else value / 1e9
+        if kind is int
+        else identity(value)
+    )
 
 
 def _inherit(run: runs.Run, value: Any, reading: Any) -> None:
@@ -86,12 +94,12 @@ def note_text(run: runs.Run, text: str, reading: Any = None) -> None:
     """Notes a rendering of the clock, and the reading behind it if that is known."""
     if (text := text.strip()) not in run.texts:
         run.remember(run.texts, text, None)
-    if reading is not None and run.drawn is not None and id(reading) in run.drawn.sources:
+    if run.drawn is not None and identity(reading) in run.drawn.sources:
         _inherit(run, text, reading)
 
 
 def note_reading(run: runs.Run, value: Any, *_: Any) -> None:
-    run.remember(run.dates, id(value), value)
+    run.remember(run.dates, identity(value), value)
     # Serialisers written in C or Rust call none of the object's methods.
     if (isoformat := ISOFORMAT.get(type(value))) or (isoformat := _isoformat_of(type(value))):
         try:
@@ -111,7 +119,7 @@ def _isoformat_of(kind: type) -> "Function | None":
 
 
 def derived(run: runs.Run, value: Any, args: "tuple[Any, ...]", kwargs: "dict[str, Any]") -> None:
-    if id(args[0]) in run.dates:
+    if identity(args[0]) in run.dates:
         _inherit(run, value, args[0])
         note_reading(run, value, args, kwargs)
 
@@ -123,7 +131,7 @@ def replaced(run: runs.Run, value: Any, args: "tuple[Any, ...]", kwargs: "dict[s
 
 
 def rendered(run: runs.Run, text: str, args: "tuple[Any, ...]", _: object) -> None:
-    if (key := id(args[0])) in run.dates:
+    if (key := identity(args[0])) in run.dates:
         note_text(run, text, args[0])
     if key in start.notes.dates:
         note_text(start.notes, text)
@@ -135,7 +143,7 @@ def note_seconds(run: runs.Run, value: float, *_: Any) -> None:
 
 
 def timestamp(run: runs.Run, value: float, args: "tuple[Any, ...]", _: object) -> None:
-    if id(args[0]) in run.dates and (origin := origin_of_caller()) != "python":
+    if identity(args[0]) in run.dates and (origin := origin_of_caller()) != "python":
         run.remember(run.seconds, value, origin == "library")
         _inherit(run, value, args[0])
 

@@ -9,7 +9,7 @@ from _thread import RLock
 
 from .. import runs, variables
 from ..lazy import TYPE_CHECKING, Any, Callable, Lazy
-from ..patching import Refused, log_failure, log_once
+from ..patching import Refused, identity, log_failure, log_once
 from . import askers
 
 if TYPE_CHECKING:
@@ -128,7 +128,7 @@ class Draws:
 
     def is_repeated(self, frame: Any) -> bool:
         """Counts a draw, and returns whether its line has drawn too often since the run's last call."""
-        line = id(frame.f_code), frame.f_lasti  # hashing the code itself is slow
+        line = identity(frame.f_code), frame.f_lasti  # hashing the code itself is slow
         count = self._repeats[line] = self._repeats.get(line, 0) + 1
         return count > REPEATS_MAX
 
@@ -218,7 +218,7 @@ class Draws:
 
     def generator(self, frame: Any, make: "Callable[[int], Any]", *, is_own: bool = True) -> Any:
         """Returns the generator for one pseudo-random draw. Its seed is the drawn value."""
-        stream = self._streams.setdefault((id(frame.f_code), frame.f_lasti), [-1, None, frame.f_code])
+        stream = self._streams.setdefault((identity(frame.f_code), frame.f_lasti), [-1, None, frame.f_code])
         stream[0] += 1
         if stream[0] < REPEATS_MAX or (stream[0] - REPEATS_MAX) % STREAM_DRAWS == 0:
             seed = self.own(frame, "seed" if is_own else LIBRARY_SEED, _urandom(16).hex())
@@ -272,7 +272,7 @@ class Draws:
 
         A line's first one after a call may stamp that call's answer. The others must not hold up each token.
         """
-        if self._repeats.get((id(frame.f_code), frame.f_lasti)) == 1:
+        if self._repeats.get((identity(frame.f_code), frame.f_lasti)) == 1:
             self.note(key, value, is_clock=True)
         else:
             with self._lock:

@@ -73,8 +73,8 @@ def _recorded_id(run: runs.Run, names: list[str], new: str) -> str:
 def replayed(run: runs.Run, new: str) -> str:
     """Returns the id that ``uuid4`` gives to the calling code. A library too gets those that were in calls."""
     frame = caller()
-    module, function = (str(frame.f_globals.get("__name__")), frame.f_code.co_name) if frame else ("", "")
-    if module.startswith(_SERVERS) or (module.startswith("a2a.") and function.startswith("new_task")):
+    module = str(frame.f_globals.get("__name__")) if frame else ""
+    if module.startswith(_SERVERS) or (module.startswith("a2a.") and frame.f_code.co_name.startswith("new_task")):
         new = new if module.startswith("langgraph") else _server_id(run, frame, new)
         for text in (new, new.replace("-", "")):
             run.remember(run.texts, text, "")
@@ -104,7 +104,7 @@ def replayed(run: runs.Run, new: str) -> str:
         _, asked = drawn.earlier(" ".join(names[:2])) or ("", new)
         if asked != new and asked not in run.given:
             run.given.add(chosen := asked)
-    for key in dict.fromkeys(reversed(names)):
+    for key in names[:1] if names[0] == names[1] else reversed(names):
         run.remember(run.ids, key, chosen)
     return chosen
 

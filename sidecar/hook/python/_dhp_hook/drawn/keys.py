@@ -8,7 +8,7 @@ import sys
 
 from .. import runs
 from ..lazy import TYPE_CHECKING, Any, Callable, Lazy
-from ..patching import PACKAGES, caller, locals_of
+from ..patching import PACKAGES, caller, identity, locals_of
 
 if TYPE_CHECKING:
     from . import sites
@@ -71,10 +71,10 @@ def _callers(frame: Any) -> list[tuple[Any, _Function, list[object]]]:
     found: list[tuple[Any, _Function, list[object]]] = []
     in_agent = False
     while frame is not None and len(found) < 2 * FRAMES_MAX:
-        if (function := _functions.get(id(frame.f_code))) is None:
+        if (function := _functions.get(identity(frame.f_code))) is None:
             if len(_functions) >= runs.VALUES_MAX:
                 _functions.clear()
-            function = _functions[id(frame.f_code)] = _Function(frame)
+            function = _functions[identity(frame.f_code)] = _Function(frame)
         if function.is_scheduler or (in_agent and function.in_library):  # a framework's arguments may vary
             break
         if function.is_counted:

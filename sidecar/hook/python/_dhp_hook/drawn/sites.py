@@ -16,7 +16,7 @@ from itertools import islice
 
 from .. import runs, system
 from ..lazy import TYPE_CHECKING, Any, Iterator
-from ..patching import log_once, original_code
+from ..patching import identity, log_once, original_code
 
 if TYPE_CHECKING:
     Site = tuple[str, tuple[str, ...]]
@@ -33,7 +33,7 @@ _known: dict[tuple[int, int], tuple[object, Site]] = {}
 
 def of(frame: Any) -> Site:
     """Returns the name of a frame's call site, and the variables of the loops around it."""
-    at = id(code := frame.f_code), frame.f_lasti
+    at = identity(code := frame.f_code), frame.f_lasti
     if (known := _known.get(at)) is None:
         try:
             place, variables = _in_source(frame)

@@ -7,6 +7,7 @@ import sys
 
 from .. import runs
 from ..lazy import TYPE_CHECKING, Any, Lazy
+from ..patching import identity
 
 if TYPE_CHECKING:
     from . import askers, search
@@ -47,7 +48,7 @@ def is_importing(frame: Any) -> bool:
 
 def note(value: Any, frame: Any) -> None:
     """Notes a value if it is a date of the present, and the frame that has got it is the agent's."""
-    if id(value) in notes.dates and len(readings) < READINGS_MAX and askers.of(frame)[1] == askers.AGENT:
+    if identity(value) in notes.dates and len(readings) < READINGS_MAX and askers.of(frame)[1] == askers.AGENT:
         names = ("year", "month", "day", "hour", "minute", "second")
         fields = value[:6] if isinstance(value, tuple) else [getattr(value, each, 0) for each in names]
         if fields[0]:

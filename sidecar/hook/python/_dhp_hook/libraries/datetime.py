@@ -19,7 +19,7 @@ from ..drawn.clocks import (
     work,
 )
 from ..lazy import TYPE_CHECKING, Any
-from ..patching import StandIn
+from ..patching import StandIn, identity
 
 if TYPE_CHECKING:
     from ..drawn.clocks import Observer
@@ -38,7 +38,7 @@ class _Method(StandIn):
     def __get__(self, instance: Any, owner: Any = None) -> Any:
         if instance is None:
             return self
-        bound, key = _original_of(self).__get__(instance, owner), id(instance)
+        bound, key = _original_of(self).__get__(instance, owner), identity(instance)
         if key in start.notes.dates or ((run := work().run) is not None and key in run.dates):
             return StandIn(bound, _Bound(_call_of(self), instance))
         return bound

@@ -16,7 +16,7 @@ from ..drawn.clocks import (
     restore,
 )
 from ..lazy import TYPE_CHECKING, Any, Function
-from ..patching import StandIn, before_import, wrap
+from ..patching import StandIn, before_import, identity, wrap
 
 if TYPE_CHECKING:
     from ..drawn.clocks import Observer
@@ -27,7 +27,7 @@ def patch(module: Any) -> None:
 
     def split(run: runs.Run, value: Any, args: "tuple[Any, ...]", _: object) -> None:
         if from_seconds(run, value, args) and origin_of_caller() != "python":
-            run.remember(run.dates, id(value), value)
+            run.remember(run.dates, identity(value), value)
 
     def ctime(run: runs.Run, text: str, args: "tuple[Any, ...]", _: object) -> None:
         if from_seconds(run, text, args):
