@@ -26,8 +26,10 @@ function guarded(what, action) {
 function memoized(action) {
   const results = new Map();
   return (text) => {
+    const known = results.get(text);
+    if (known !== undefined || results.has(text)) return known;
     if (results.size >= RESULTS_MAX) results.clear();
-    return (results.has(text) ? results : results.set(text, action(text))).get(text);
+    return results.set(text, action(text)).get(text);
   };
 }
 

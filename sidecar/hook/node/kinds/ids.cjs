@@ -9,33 +9,39 @@ const runs = require('../core/runs.cjs');
 const sites = require('./sites.cjs');
 
 const { createHash } = crypto; // a test may spy on it
-const FRAMES_MAX = 2;
 /** Begin the key of a site, and that of a site in a large script. */
 const [BY_SITE, BY_EXCERPT] = ['s', 'sx'];
 /** The code that names an A2A server's own tasks and contexts. A second task must not get the same id. */
 const SERVER = /@a2a-js\/sdk\/dist\/server\//;
 
 /** Returns the frames of the calling code, without those of Node, the hook and the uuid package. */
-const callers = (all) =>
-  all.filter((frame) => {
-    const file = frame.getFileName() ?? 'node:';
-    return !(file.startsWith('node:') || file.startsWith(HOOK) || frame.isAsync() || file.includes('/node_modules/uuid/'));
-  });
+const callers = (all) => all.filter((frame) => isCaller(frame.getFileName() ?? 'node:') && !frame.isAsync());
+const isCaller = memoized((file) => !(file.startsWith('node:') || file.startsWith(HOOK) || file.includes('/node_modules/uuid/')));
 
-const digest = memoized((text) => createHash('sha256').update(text).digest('hex').slice(0, 16));
+const digest = (value) => createHash('sha256').update(JSON.stringify(value)).digest('hex').slice(0, 16);
+
+/** Returns the two names of a place: by a run's scope, the site that asks for an id, and the site of its caller. */
+function namePlace(scope, ...found) {
+  const [[exact, moved = ''], names] = [scope.split('_'), found.filter(Boolean)];
+  const prefix = names.some(sites.isExcerpt) ? BY_EXCERPT : BY_SITE;
+  return [exact, moved].map((part) => prefix + digest([part, names]));
+}
+const placesOf = memoized((scope) => memoized((site) => memoized((caller) => namePlace(scope, site, caller))));
+
+function counted(run, place) {
+  const count = (run.counters.get(place) ?? -1) + 1;
+  run.counters.set(place, count);
+  return `${place}-${count}`;
+}
 
 /**
  * Returns the keys of the calling code: where it is, and how often it has been there. V8 does not show arguments.
  * The two differ only under a Python parent; see its `next_keys`.
  */
-function nextKeys(run, all = callers(allFrames(18, nextKeys))) {
-  const frames = all.slice(0, FRAMES_MAX);
-  const names = frames.map((each) => sites.siteOf(each));
-  const [exact, moved = ''] = run.scope.split('_');
-  const prefix = names.some(sites.isExcerpt) ? BY_EXCERPT : BY_SITE;
-  const places = [exact, moved].map((part) => prefix + digest(JSON.stringify([part, names])));
-  for (const each of new Set(places)) run.counters.set(each, (run.counters.get(each) ?? -1) + 1);
-  return places.map((each) => `${each}-${run.counters.get(each)}`);
+function nextKeys(run, [frame, caller] = callers(allFrames(18, nextKeys))) {
+  const [exact, moved] = placesOf(run.scope)(frame && sites.siteOf(frame))(caller && sites.siteOf(caller));
+  const key = counted(run, exact);
+  return [key, moved === exact ? key : counted(run, moved)];
 }
 
 /**
@@ -65,7 +71,7 @@ function replayed(run, id) {
   const draws = drawsOf(run);
   const own = run.scope && draws ? keys.map((each) => `${each}@${draws.process}`) : keys;
   const isFree = (each) => each && !run.given.has(each);
-  let chosen = [...own, ...keys].map((key) => run.recorded?.[key]).find(isFree) ?? id;
+  let chosen = (run.recorded && [...own, ...keys].map((key) => run.recorded[key]).find(isFree)) ?? id;
   const asker = draws && askerOf(generate, 6, all.slice(0, 6));
   if (asker?.isOwn || asker?.writesFiles) {
     chosen = draws.ownId(asker.frames, 'uuid4', chosen, chosen !== id);

@@ -8,11 +8,11 @@
 const { createHash } = require('node:crypto');
 const { existsSync, readFileSync } = require('node:fs');
 const path = require('node:path');
-const { edited, guarded } = require('../core/patching.cjs');
+const { edited, guarded, memoized } = require('../core/patching.cjs');
 const { note } = require('../core/proxy.cjs');
 const sources = require('../core/sources.cjs');
 
-const [SITES_MAX, SCRIPTS_MAX] = [4096, 16];
+const SCRIPTS_MAX = 16;
 const PARSED_BYTES_MAX = 1 << 20;
 const EXCERPT_BYTES = 200;
 const SPACE = /(?:\s+|\/\/.*|\/\*[^]*?\*\/)*/y;
@@ -29,7 +29,8 @@ const HEADS = new Map(
 /** Formatters and linters add and remove these. */
 const STYLE = new Set(['(', ')', ',', ';', 'const', 'let', 'var', 'async', 'export']);
 
-const sites = new Map();
+/** Returns the names of the known sites in a file with a hash, by position. */
+const sitesIn = memoized(() => memoized(() => new Map()));
 const scripts = new Map();
 const sha256 = (text) => createHash('sha256').update(text).digest('hex');
 
@@ -176,10 +177,8 @@ function nameOf(file) {
 /** Returns the name of a frame's call site, by its statement. Without the source, any edit of the file renames it. */
 function parsedSiteOf(frame) {
   const [file, hash, offset] = [sources.fileOf(frame), frame.getScriptHash?.(), frame.getPosition()];
-  return cached(sites, SITES_MAX, `${file}:${hash}:${offset}`, () => {
-    const script = hash && cached(scripts, SCRIPTS_MAX, hash, () => guarded(file, () => parse(sourceOf(file, hash))));
-    return sha256(JSON.stringify([nameOf(file), (script && placeIn(script, offset)) || [hash, offset]]));
-  });
+  const script = hash && cached(scripts, SCRIPTS_MAX, hash, () => guarded(file, () => parse(sourceOf(file, hash))));
+  return sha256(JSON.stringify([nameOf(file), (script && placeIn(script, offset)) || [hash, offset]]));
 }
 
 /** Returns what identifies a call in a large script: the text around it, also if its file has been touched since. */
@@ -192,12 +191,16 @@ function excerptOf(frame, source) {
   return around(Buffer.byteLength(text.slice(0, position)), (start, end) => Buffer.from(text).subarray(start, end));
 }
 
-/** Returns the name of a frame's call site. */
-function siteOf(frame) {
+function newSiteOf(frame) {
   const source = sources.of(frame);
   if (!(source?.size > PARSED_BYTES_MAX)) return parsedSiteOf(frame);
-  const name = () => `x${sha256(JSON.stringify([nameOf(sources.fileOf(frame)), excerptOf(frame, source)]))}`;
-  return cached(sites, SITES_MAX, `${frame.getFileName()}:${frame.getPosition()}`, name);
+  return `x${sha256(JSON.stringify([nameOf(sources.fileOf(frame)), excerptOf(frame, source)]))}`;
+}
+
+/** Returns the name of a frame's call site. */
+function siteOf(frame) {
+  const [sites, position] = [sitesIn(frame.getFileName())(frame.getScriptHash?.()), frame.getPosition()];
+  return sites.get(position) ?? sites.set(position, newSiteOf(frame)).get(position);
 }
 
 const isExcerpt = (site) => site[0] === 'x';
