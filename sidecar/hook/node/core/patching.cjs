@@ -12,12 +12,15 @@ const RESULTS_MAX = 4096;
 const { apply } = Reflect;
 const sourceOf = Function.prototype.toString;
 
+/** Tells the sidecar of an error in the hook's own work. */
+const noteFailure = (what, error) => note(`the hook failed on ${what}, so calls may not be protected: ${error}`, error);
+
 /** Returns the result of `action`. If it throws, tells the sidecar and returns undefined. */
 function guarded(what, action) {
   try {
     return action();
   } catch (error) {
-    note(`the hook failed on ${what}, so calls may not be protected: ${error}`, error);
+    noteFailure(what, error);
     return undefined;
   }
 }
@@ -102,6 +105,7 @@ let capture;
 /**
  * Returns the frames of the calling code and of the functions that await it. They are read in a context of the
  * hook's own, because the program may have frozen `Error`, or may be formatting a stack itself.
+ * The frames that `above` hides cost as much as the others, so a frequent caller should have few of them.
  */
 function allFrames(limit, above = allFrames) {
   capture ??= require('node:vm').runInNewContext(`
@@ -191,4 +195,4 @@ function onImport(path, cover, edit, alsoRequired = false) {
 const hiddenIn = (object, name) =>
   object[Object.getOwnPropertySymbols(object).find((each) => each.description === name)];
 
-module.exports = { HOOK, guarded, memoized, adapt, need, unsupported, replace, wrap, allFrames, stack, settles, onLoad, onImport, edited, hiddenIn };
+module.exports = { HOOK, guarded, noteFailure, memoized, adapt, need, unsupported, replace, wrap, allFrames, stack, settles, onLoad, onImport, edited, hiddenIn };

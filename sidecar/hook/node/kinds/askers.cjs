@@ -23,6 +23,12 @@ const SELECTING = /shuffle|^(array)?sample(Size)?$|^(sort|toSorted)$/i;
 const LAUNCHERS = /^(@langchain\/.+|@nestjs\/cli|mastra|next|nodemon|pm2|ts-node|tsx|vite-node)$/;
 
 const packageOf = memoized((path) => /.*(?:^|\/)node_modules\/((?:@[^/]+\/)?[^/]+)/.exec(path)?.[1]);
+const factsOf = memoized((file) => ({
+  counts: Boolean(file) && !file.startsWith(HOOK) && !/^node:(crypto|internal\/util)$/.test(file),
+  isNode: file.startsWith('node:'),
+  isLoader: file.startsWith('node:internal/modules/'),
+}));
+const fileOf = (frame) => factsOf(frame.getFileName() ?? '');
 
 let installed;
 
@@ -50,23 +56,22 @@ function originOf(frame, file) {
  * becomes an order, a sample, a column's id or with `writesFiles` a part of a file, in which no call shows it.
  */
 function askerOf(above, limit = 6, all = allFrames(limit, above)) {
-  const frames = all.filter((frame) => {
-    const file = frame.getFileName();
-    return file && !frame.isAsync() && !file.startsWith(HOOK) && !/^node:(crypto|internal\/util)$/.test(file);
-  });
+  const frames = all.filter((frame) => fileOf(frame).counts && !frame.isAsync());
+  const hasNode = frames.some((frame) => fileOf(frame).isNode);
   let maker;
   for (const [index, frame] of frames.entries()) {
-    if (frame.getFileName().startsWith('node:')) return undefined;
+    if (hasNode && fileOf(frame).isNode) return undefined;
     const origin = originOf(frame, frame.getFileName());
-    if (ID_MAKERS.test(origin)) maker ??= { name: origin, function: frame.getFunctionName() };
-    else if (!HELPERS.test(origin)) {
-      const isOwn = origin === 'agent';
+    const isOwn = origin === 'agent';
+    if (!isOwn && ID_MAKERS.test(origin)) maker ??= { name: origin, function: frame.getFunctionName() };
+    else if (isOwn || !HELPERS.test(origin)) {
       if ((isOwn || maker) && index + 1 === frames.length && all.length === limit && limit < 24) break; // its caller is needed too
+      const isLoading = hasNode && frames.some((each) => fileOf(each).isLoader);
+      const callers = frames.slice(index).filter((each) => !(hasNode && fileOf(each).isNode));
+      if (isOwn) return { frames: callers, isOwn, isLoading, maker };
       if (REDIS_USERS.test(origin)) maker ??= { name: origin, function: frame.getFunctionName() };
       const writesFiles = FILE_WRITERS.has(origin) || REDIS_USERS.test(origin);
       const shapesData = writesFiles || (maker ? DEFAULT_CALLERS.test(origin) : all.some((each) => SELECTING.test(each.getFunctionName())));
-      const isLoading = frames.some((each) => each.getFileName().startsWith('node:internal/modules/'));
-      const callers = frames.slice(index).filter((each) => !each.getFileName().startsWith('node:'));
       return { frames: callers, isOwn, isLoading, maker, shapesData, writesFiles };
     }
   }

@@ -7,7 +7,7 @@
 const { createHash, randomBytes } = require('node:crypto');
 const { askerOf } = require('./askers.cjs');
 const occurrences = require('./occurrences.cjs');
-const { guarded, memoized } = require('../core/patching.cjs');
+const { guarded, memoized, noteFailure } = require('../core/patching.cjs');
 const proxy = require('../core/proxy.cjs');
 const runs = require('../core/runs.cjs');
 const sites = require('./sites.cjs');
@@ -37,7 +37,9 @@ const UNSTABLE = /[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d{4}-\d\d-\d\d|\d
 
 const { now } = Date;
 const { bigint: nanoseconds } = process.hrtime;
-const lineOf = (frame) => `${frame.getFileName()}:${frame.getPosition()}`;
+/** The texts are kept, because a new one must be hashed as a key. */
+const linesIn = memoized((file) => memoized((position) => `${file}:${position}`));
+const lineOf = (frame) => linesIn(frame.getFileName())(frame.getPosition());
 const withoutCount = (key) => key.slice(0, key.lastIndexOf('-'));
 const digestOfText = memoized((text) => createHash('sha256').update(text).digest('hex').slice(0, 12));
 const digest = (value) => digestOfText(JSON.stringify(value));
@@ -472,7 +474,16 @@ function whole(action) {
 function withDraws(action) {
   const run = isNested ? null : runs.current();
   const draws = run && drawsOf(run);
-  return draws ? guarded('a drawn value', () => whole(() => action(draws, run))) : undefined;
+  if (!draws) return undefined;
+  isNested = true; // `guarded` and `whole` would add four frames to each reading of the stack
+  try {
+    return action(draws, run);
+  } catch (error) {
+    noteFailure('a drawn value', error);
+    return undefined;
+  } finally {
+    isNested = false;
+  }
 }
 
 /** Returns the id that the caller of `above` gets in place of a new one. */

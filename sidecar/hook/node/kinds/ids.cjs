@@ -4,7 +4,7 @@
 const crypto = require('node:crypto');
 const { askerOf } = require('./askers.cjs');
 const { drawsOf, whole } = require('./draws.cjs');
-const { HOOK, allFrames, guarded, memoized } = require('../core/patching.cjs');
+const { HOOK, allFrames, memoized, noteFailure } = require('../core/patching.cjs');
 const runs = require('../core/runs.cjs');
 const sites = require('./sites.cjs');
 
@@ -57,8 +57,7 @@ function serverId(run, frame, id) {
   return run.serverIds.set(key, isFree ? old : id).get(key);
 }
 
-function replayed(run, id) {
-  const all = allFrames(7, generate);
+function replayed(run, id, all) {
   const frames = callers(all);
   if (SERVER.test(frames[0]?.getFileName())) {
     const chosen = serverId(run, frames[0], id);
@@ -89,11 +88,16 @@ let nested = false;
 function generate(original, args) {
   if (nested) return original.apply(this, args); // one generator may call another
   nested = true;
+  let id;
   try {
-    const id = whole(() => original.apply(this, args));
+    id = whole(() => original.apply(this, args));
     const run = runs.current();
     const isRandom = typeof id === 'string' && !args[0]?.random && !args[0]?.rng;
-    return (run && isRandom && guarded('an id', () => replayed(run, id))) || id;
+    return run && isRandom ? replayed(run, id, allFrames(7, generate)) : id;
+  } catch (error) {
+    if (id === undefined) throw error; // the original's
+    noteFailure('an id', error);
+    return id;
   } finally {
     nested = false;
   }
