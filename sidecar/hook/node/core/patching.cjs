@@ -108,13 +108,14 @@ let capture;
  * The frames that `above` hides cost as much as the others, so a frequent caller should have few of them.
  */
 function allFrames(limit, above = allFrames) {
+  // Without that constant, which older versions lack, each read of the context's `Error` is intercepted.
   capture ??= require('node:vm').runInNewContext(`
     Error.prepareStackTrace = (_, frames) => frames;
     ((Error) => (limit, above, holder = {}) => {
       Error.stackTraceLimit = limit;
       Error.captureStackTrace(holder, above);
       return holder.stack;
-    })(Error)`);
+    })(Error)`, require('node:vm').constants?.DONT_CONTEXTIFY);
   return capture(limit, above);
 }
 
