@@ -19,7 +19,7 @@ from weakref import ref
 
 from .. import runs, system
 from ..lazy import TYPE_CHECKING, Any, Function
-from ..patching import PACKAGES, Harmless, caller, locals_of, without_own_frames, wrap
+from ..patching import PACKAGES, Harmless, caller, identity, locals_of, without_own_frames, wrap
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sized
@@ -60,10 +60,10 @@ class Start:
 
     Attributes:
         function: the code that it runs.
-        frames: returns its stack, outermost frame first. A timer has none, and neither has code that has ended.
         producers: the runs that fill a queue from which it takes its own run's items. If others do too, that
             queue is where its work comes from, and ``queues`` will see it change runs.
         future: returns its task or its job's future, or None.
+        thread, task: where its stack is, if it has one.
         is_joined: the request that has started it waits for its thread.
     """
 
@@ -71,20 +71,26 @@ class Start:
     producers: Sized = ()
     _hand_over_until = 0.0
 
-    def __init__(self, function: object = None) -> None:
-        self.function = function
-        self.frames: Callable[[], list[Any]] = list
+    def __init__(self, function: object = None, thread: int = 0) -> None:
+        self.function, self.thread = function, thread
         self.future: Callable[[], Any] = type(None)
+        self.task: ref[Any] | None = None
+
+    def frames(self) -> list[Any]:
+        """Returns its stack, outermost frame first. A timer has none, and neither has code that has ended."""
+        if (task := self.task) is not None:
+            return _frames_of_task(task, self.thread)
+        return frames_of_thread(self.thread) if self.thread else []
 
     @contextmanager
     def in_this_thread(self) -> Iterator[None]:
         """Makes the calling thread's stack its stack for the time of a block."""
-        self.frames = functools.partial(frames_of_thread, get_ident())
+        self.thread, self.task = get_ident(), None
         self._hand_over_until = time.monotonic() + _HAND_OVER_S
         try:
             yield
         finally:
-            self.frames = list
+            self.thread = 0
 
     def may_serve_others(self) -> bool:
         """Whether it may have gone on to another run's work."""
@@ -172,8 +178,8 @@ def _process_may_serve_others(process: runs.ProcessStart) -> bool:
         return True
     import threading
 
-    main, start = threading.main_thread().ident or 0, Start()
-    start.frames, start.producers = functools.partial(frames_of_thread, main), process.producers
+    start = Start(thread=(main := threading.main_thread().ident or 0))
+    start.producers = process.producers
     starts = [start]
     if runs.IS_COMMAND:
         asyncio: Any = sys.modules.get("asyncio")
@@ -181,8 +187,8 @@ def _process_may_serve_others(process: runs.ProcessStart) -> bool:
         if get_ident() != main or (loop and asyncio.current_task() is None):
             return True
         for task in asyncio.all_tasks() if loop else ():
-            starts.append(start := Start())
-            start.frames = functools.partial(_frames_of_task, ref(task), main)
+            starts.append(start := Start(thread=main))
+            start.task = ref(task)
         starts = [each for each in starts if each is starts[0] or not all(map(_is_plumbing, each.frames()))]
     return any(each.may_serve_others() for each in starts)
 
@@ -201,15 +207,16 @@ def start_of(function: object, inputs: Iterable[object]) -> Start | None:
 def _new_start(run: runs.Run, function: object, inputs: Iterable[object]) -> Start:
     inputs = [*inputs]
     # A helper or a decorator may start a task's own work at one time, and a worker at another.
-    function = (function, *filter(None, map(_code_of, inputs)))
-    start, identity = Start(function), [id(each) for each in inputs]
-    if (latest := _latest.get(function)) and latest[0] != run.token and latest[1] != identity:
+    if codes := [*filter(None, map(_code_of, inputs))]:
+        function = (function, *codes)
+    start, identities = Start(function), [*map(identity, inputs)]
+    if (latest := _latest.get(function)) and latest[0] != run.token and latest[1] != identities:
         earlier = latest[2]()
         if earlier is not None and earlier.frames():
             _per_task.add(function)
     if len(_latest) >= runs.VALUES_MAX:
         _latest.clear()
-    _latest[function] = (run.token, identity, ref(start))
+    _latest[function] = (run.token, identities, ref(start))
     return start
 
 
@@ -237,7 +244,9 @@ def _code_of(value: Any) -> object:
 def starts_with(start: Start | None) -> tuple[Start, ...]:
     """Returns the starts of new code: those of the calling code, and its own."""
     starts = runs.work.get().starts
-    return starts if start is None else (*starts[:1], *starts[1:][2 - STARTS_MAX :], start)
+    if start is None:
+        return starts
+    return (*starts, start) if len(starts) < STARTS_MAX else (starts[0], *starts[2 - STARTS_MAX :], start)
 
 
 def bound(function: Function, start: Start | None = None) -> Function:
@@ -382,20 +391,22 @@ def _frames_of_task(task: ref[Any], ident: int) -> list[Any]:
     return frames
 
 
-def _values_in(frame: Any) -> Iterator[object]:
-    """Reads a frame's variables only if they are asked for. Most tasks are a framework's."""
-    yield from locals_of(frame).values()
+def _values_in(coroutine: Any) -> Iterator[object]:
+    """Reads a coroutine's variables only if they are asked for. Most tasks are a framework's."""
+    if (frame := coroutine.cr_frame) is not None:
+        yield from locals_of(frame).values()
 
 
 def patch_loop(kind: Any) -> None:
     @wrap(kind, "create_task")
     def create_task(original: Function, loop: Any, coro: Any, **kwargs: Any) -> Any:
-        frame = coro.cr_frame if runs.is_followed() and type(coro) is CoroutineType else None
-        if frame is None or (start := start_of(frame.f_code, _values_in(frame))) is None:
+        is_followed = runs.is_followed() and type(coro) is CoroutineType
+        if not is_followed or (start := start_of(coro.cr_code, _values_in(coro))) is None:
             return original(loop, coro, **kwargs)
         task = _call_within(start, original, loop, coro, **kwargs)
         with _harmless:
-            start.frames, start.future = functools.partial(_frames_of_task, ref(task), get_ident()), ref(task)
+            start.future = start.task = ref(task)
+            start.thread = get_ident()
         return task
 
     @wrap(kind, "call_later")
@@ -413,7 +424,11 @@ def _call_within(start: Start | None, schedule: Function, *args: Any, **kwargs: 
             kwargs["context"].run(lambda: runs.enter(runs.current(), starts_with(start), runs.work.get().request))
         except RuntimeError:  # other code is running in that context
             pass
-    visited = runs.work.get().visited
-    with runs.using(runs.current(), starts_with(start), runs.work.get().request):
-        runs.work.get().visited = visited  # a shielded task may return its starter's connection to the pool
+    outer = runs.work.get()
+    work = runs.Work(outer.run, starts_with(start), outer.request)
+    work.visited = outer.visited  # a shielded task may return its starter's connection to the pool
+    token = runs.work.set(work)
+    try:
         return schedule(*args, **kwargs)
+    finally:
+        runs.work.reset(token)
