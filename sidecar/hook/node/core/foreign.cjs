@@ -19,6 +19,7 @@ class Request {
   #sender;
   /** @type {string | undefined} */
   #token;
+  /** @type {object} */
   #connection;
   #isLent = false;
   isOpen = true;
