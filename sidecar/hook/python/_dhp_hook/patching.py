@@ -233,9 +233,9 @@ def sign(inspect: Any) -> None:
                 pass
 
 
-def caller() -> Any:
-    """Returns the innermost frame that is not the hook's, or None."""
-    frame: Any = sys._getframe(1)
+def caller(own: int = 0) -> Any:
+    """Returns the innermost frame that is not the hook's, or None. It skips the nearest ``own`` unread."""
+    frame: Any = sys._getframe(1 + own)
     while frame is not None and frame.f_globals.get("__package__") in PACKAGES:
         frame = frame.f_back
     return frame

@@ -72,7 +72,7 @@ def _recorded_id(run: runs.Run, names: list[str], new: str) -> str:
 
 def replayed(run: runs.Run, new: str) -> str:
     """Returns the id that ``uuid4`` gives to the calling code. A library too gets those that were in calls."""
-    frame = caller()
+    frame = caller(own=3)  # this function, the replacement and its wrapper
     module = str(frame.f_globals.get("__name__")) if frame else ""
     if module.startswith(_SERVERS) or (module.startswith("a2a.") and frame.f_code.co_name.startswith("new_task")):
         new = new if module.startswith("langgraph") else _server_id(run, frame, new)

@@ -41,6 +41,7 @@ _CLIENTS = ("asyncpg", "psycopg", "sqlalchemy", "sqlmodel", "tortoise")
 _WAITING = {"gather", "wait", "wait_for", "as_completed", "to_thread", "map", "sleep"}
 """Functions of the standard library that wait for what they start."""
 _SPAWNING = {"create_task", "_spawn", "start_soon", "start"}
+_TASK_GROUPS = ("asyncio.taskgroups", "anyio.")
 _CALLBACKS = {("asyncio.events", "_run"), ("asyncio.tasks", "callback")}
 """An event loop runs these for code that is no longer on the stack, such as ``run_coroutine_threadsafe``."""
 _WAITERS = ("gather.", "_wait.", "shield.", "as_completed.", "_AsCompletedIterator.", "_release_waiter")
@@ -295,10 +296,10 @@ def as_job(function: Function) -> Function:
 
 
 def _is_started_for_one_run() -> bool:
-    frame = caller()
+    frame = caller(own=4)  # this function, ``start_of``, and at least a replacement and its wrapper
     while frame is not None:
         code, module = frame.f_code, _module(frame)  # each read of ``f_code`` is an audit event
-        if code.co_name in _SPAWNING and _is_task_group(frame):
+        if code.co_name in _SPAWNING and module.startswith(_TASK_GROUPS):
             return not _adds_to_foreign_group(frame)
         if not (_is_standard(code.co_filename) or frame.f_globals.get("__package__") in PACKAGES):
             return _is_framework(frame)
@@ -315,7 +316,7 @@ def _is_started_for_one_run() -> bool:
 
 
 def _is_task_group(frame: Any) -> bool:
-    return frame.f_code.co_name in _SPAWNING and _module(frame).startswith(("asyncio.taskgroups", "anyio."))
+    return frame.f_code.co_name in _SPAWNING and _module(frame).startswith(_TASK_GROUPS)
 
 
 def _adds_to_foreign_group(frame: Any) -> bool:
@@ -331,7 +332,7 @@ def _adds_to_foreign_group(frame: Any) -> bool:
 
 
 def _is_framework(frame: Any) -> bool:
-    return _is_library(frame) and f"{_module(frame)}.".startswith(_FRAMEWORKS)
+    return f"{_module(frame)}.".startswith(_FRAMEWORKS) and _is_library(frame)
 
 
 def _module(frame: Any) -> str:
