@@ -12,12 +12,15 @@ const RESULTS_MAX = 4096;
 const { apply } = Reflect;
 const sourceOf = Function.prototype.toString;
 
+/** Tells the sidecar of an error in the hook's own work. */
+const noteFailure = (what, error) => note(`the hook failed on ${what}, so calls may not be protected: ${error}`, error);
+
 /** Returns the result of `action`. If it throws, tells the sidecar and returns undefined. */
 function guarded(what, action) {
   try {
     return action();
   } catch (error) {
-    note(`the hook failed on ${what}, so calls may not be protected: ${error}`, error);
+    noteFailure(what, error);
     return undefined;
   }
 }
@@ -26,8 +29,10 @@ function guarded(what, action) {
 function memoized(action) {
   const results = new Map();
   return (text) => {
+    const known = results.get(text);
+    if (known !== undefined || results.has(text)) return known;
     if (results.size >= RESULTS_MAX) results.clear();
-    return (results.has(text) ? results : results.set(text, action(text))).get(text);
+    return results.set(text, action(text)).get(text);
   };
 }
 
@@ -100,15 +105,17 @@ let capture;
 /**
  * Returns the frames of the calling code and of the functions that await it. They are read in a context of the
  * hook's own, because the program may have frozen `Error`, or may be formatting a stack itself.
+ * The frames that `above` hides cost as much as the others, so a frequent caller should have few of them.
  */
 function allFrames(limit, above = allFrames) {
+  // Without that constant, which older versions lack, each read of the context's `Error` is intercepted.
   capture ??= require('node:vm').runInNewContext(`
     Error.prepareStackTrace = (_, frames) => frames;
     ((Error) => (limit, above, holder = {}) => {
       Error.stackTraceLimit = limit;
       Error.captureStackTrace(holder, above);
       return holder.stack;
-    })(Error)`);
+    })(Error)`, require('node:vm').constants?.DONT_CONTEXTIFY);
   return capture(limit, above);
 }
 
@@ -189,4 +196,4 @@ function onImport(path, cover, edit, alsoRequired = false) {
 const hiddenIn = (object, name) =>
   object[Object.getOwnPropertySymbols(object).find((each) => each.description === name)];
 
-module.exports = { HOOK, guarded, memoized, adapt, need, unsupported, replace, wrap, allFrames, stack, settles, onLoad, onImport, edited, hiddenIn };
+module.exports = { HOOK, guarded, noteFailure, memoized, adapt, need, unsupported, replace, wrap, allFrames, stack, settles, onLoad, onImport, edited, hiddenIn };

@@ -17,6 +17,8 @@ else:
 _SUBPACKAGES = ("database", "drawn", "encoding", "libraries", "network", "programs", "uses", "work")
 PACKAGES = (__package__, *(f"{__package__}.{each}" for each in _SUBPACKAGES))
 """A frame is the hook's own if its module is in one of these packages."""
+identity: "Callable[[object], int]" = object.__hash__
+"""Tells live objects apart, as ``id`` does. That is an audit event, which costs as much as several calls."""
 _FRAMES_MAX = 16
 _OPTIMIZED, _COROUTINE = 0x1, 0x80
 _Builtin, _Function, _Frame = type(len), type(lambda: None), type(sys._getframe())
@@ -98,17 +100,13 @@ def without_own_frames(error: BaseException) -> None:
 class StandIn:
     """Replaces a built-in function or method. It passes for that, and does not become a method in a class."""
 
-    __slots__ = ("__weakref__", "_call", "_original")
+    __slots__ = ("__call__", "__weakref__", "_original")  # as a slot, ``__call__`` costs no frame
 
     def __init__(self, original: Any, call: Function) -> None:
-        self._original, self._call = original, call
-
-    @property
-    def __call__(self) -> Function:  # this saves a frame
-        return self._call
+        self._original, self.__call__ = original, call
 
     def __getattribute__(self, name: str) -> Any:
-        if name in ("_original", "_call", "__call__", "__get__", "__reduce__", "__reduce_ex__"):
+        if name in ("_original", "__call__", "__get__", "__reduce__", "__reduce_ex__"):
             return object.__getattribute__(self, name)
         return getattr(object.__getattribute__(self, "_original"), name)
 
@@ -235,9 +233,9 @@ def sign(inspect: Any) -> None:
                 pass
 
 
-def caller() -> Any:
-    """Returns the innermost frame that is not the hook's, or None."""
-    frame: Any = sys._getframe(1)
+def caller(own: int = 0) -> Any:
+    """Returns the innermost frame that is not the hook's, or None. It skips the nearest ``own`` unread."""
+    frame: Any = sys._getframe(1 + own)
     while frame is not None and frame.f_globals.get("__package__") in PACKAGES:
         frame = frame.f_back
     return frame

@@ -4,7 +4,7 @@ import sys
 
 from .. import runs
 from ..lazy import TYPE_CHECKING, Any, Callable, Function, Lazy
-from ..patching import Harmless, without_own_frames
+from ..patching import Harmless, identity, without_own_frames
 from . import start
 
 if TYPE_CHECKING:
@@ -31,7 +31,15 @@ def origin_of_caller() -> str:
 def handle(value: Any) -> object:
     """Returns the key of a reading or a rendering in ``Draws.sources``."""
     kind = type(value)
-    return value.strip() if kind is str else value if kind is float else value / 1e9 if kind is int else id(value)
+    return (
+        value.strip()
+        if kind is str
+        else value
+        if kind is float
+        else value / 1e9
+        if kind is int
+        else identity(value)
+    )
 
 
 def _inherit(run: runs.Run, value: Any, reading: Any) -> None:
@@ -44,10 +52,10 @@ def _inherit(run: runs.Run, value: Any, reading: Any) -> None:
 def _drawn(run: runs.Run, frame: Any, name: str, value: Any) -> Any:
     """Returns the reading that the code in a frame gets: an earlier run's, or the one that was just taken."""
     frame, origin, _ = askers.of(frame)
-    is_stored_anyway = type(value) in (float, int, str)
     if origin == "hook" or frame is None:
         return value
-    is_stamp = frame.f_code.co_filename in askers.file_writers
+    is_stored_anyway = type(value) in (float, int, str)
+    is_stamp = origin != "agent" and frame.f_code.co_filename in askers.file_writers
     if origin == "python" and is_stored_anyway and not is_stamp:
         return value
     if (drawn := draws.of(run)) is None or ((origin == "agent" or is_stamp) and drawn.is_repeated(frame)):
@@ -82,24 +90,25 @@ def _with_fields(value: Any, fields: "list[Any]") -> Any:
     return type(value)(fields) if isinstance(value, tuple) else value.replace(**dict(zip(_FIELDS, fields)))
 
 
-def note_text(run: runs.Run, text: str) -> None:
+def note_text(run: runs.Run, text: str, reading: Any = None) -> None:
+    """Notes a rendering of the clock, and the reading behind it if that is known."""
     if (text := text.strip()) not in run.texts:
         run.remember(run.texts, text, None)
+    if run.drawn is not None and identity(reading) in run.drawn.sources:
+        _inherit(run, text, reading)
 
 
 def note_reading(run: runs.Run, value: Any, *_: Any) -> None:
-    run.remember(run.dates, id(value), value)
+    run.remember(run.dates, identity(value), value)
     # Serialisers written in C or Rust call none of the object's methods.
     if (isoformat := ISOFORMAT.get(type(value))) or (isoformat := _isoformat_of(type(value))):
         try:
             text = isoformat(value)
         except (TypeError, ValueError, NotImplementedError):  # the program's own tzinfo is broken
             return
-        note_text(run, text)
-        _inherit(run, text, value)
+        note_text(run, text, value)
         if text.endswith("+00:00"):
-            note_text(run, text[:-6] + "Z")
-            _inherit(run, text[:-6] + "Z", value)
+            note_text(run, text[:-6] + "Z", value)
 
 
 ISOFORMAT: "dict[type, Function]" = {}
@@ -110,7 +119,7 @@ def _isoformat_of(kind: type) -> "Function | None":
 
 
 def derived(run: runs.Run, value: Any, args: "tuple[Any, ...]", kwargs: "dict[str, Any]") -> None:
-    if id(args[0]) in run.dates:
+    if identity(args[0]) in run.dates:
         _inherit(run, value, args[0])
         note_reading(run, value, args, kwargs)
 
@@ -122,10 +131,9 @@ def replaced(run: runs.Run, value: Any, args: "tuple[Any, ...]", kwargs: "dict[s
 
 
 def rendered(run: runs.Run, text: str, args: "tuple[Any, ...]", _: object) -> None:
-    if id(args[0]) in run.dates:
-        note_text(run, text)
-        _inherit(run, text, args[0])
-    if id(args[0]) in start.notes.dates:
+    if (key := identity(args[0])) in run.dates:
+        note_text(run, text, args[0])
+    if key in start.notes.dates:
         note_text(start.notes, text)
 
 
@@ -135,7 +143,7 @@ def note_seconds(run: runs.Run, value: float, *_: Any) -> None:
 
 
 def timestamp(run: runs.Run, value: float, args: "tuple[Any, ...]", _: object) -> None:
-    if id(args[0]) in run.dates and (origin := origin_of_caller()) != "python":
+    if identity(args[0]) in run.dates and (origin := origin_of_caller()) != "python":
         run.remember(run.seconds, value, origin == "library")
         _inherit(run, value, args[0])
 

@@ -16,7 +16,7 @@ else:
     draws = Lazy("drawn.draws")
     keys = Lazy("drawn.keys")
 
-_harmless = Harmless("an id cannot be replayed")
+harmless = Harmless("an id cannot be replayed")
 UNNAMED_MAX = 50_000
 _SERVERS = ("a2a.server.", "fasta2a.task_manager", "fasta2a.storage", "langgraph_api.", "langgraph_runtime")
 """The modules that name an A2A server's own tasks and contexts. A second task must not get the same id."""
@@ -72,9 +72,9 @@ def _recorded_id(run: runs.Run, names: list[str], new: str) -> str:
 
 def replayed(run: runs.Run, new: str) -> str:
     """Returns the id that ``uuid4`` gives to the calling code. A library too gets those that were in calls."""
-    frame = caller()
-    module, function = (str(frame.f_globals.get("__name__")), frame.f_code.co_name) if frame else ("", "")
-    if module.startswith(_SERVERS) or (module.startswith("a2a.") and function.startswith("new_task")):
+    frame = caller(own=3)  # this function, the replacement and its wrapper
+    module = str(frame.f_globals.get("__name__")) if frame else ""
+    if module.startswith(_SERVERS) or (module.startswith("a2a.") and frame.f_code.co_name.startswith("new_task")):
         new = new if module.startswith("langgraph") else _server_id(run, frame, new)
         for text in (new, new.replace("-", "")):
             run.remember(run.texts, text, "")
@@ -104,7 +104,7 @@ def replayed(run: runs.Run, new: str) -> str:
         _, asked = drawn.earlier(" ".join(names[:2])) or ("", new)
         if asked != new and asked not in run.given:
             run.given.add(chosen := asked)
-    for key in dict.fromkeys(reversed(names)):
+    for key in names[:1] if names[0] == names[1] else reversed(names):
         run.remember(run.ids, key, chosen)
     return chosen
 
@@ -120,7 +120,7 @@ def cover_generators(owner: Any, *names: str) -> None:
     def generate(original: Function, /, *args: Any, **kwargs: Any) -> Any:
         new = original(*args, **kwargs)
         if (run := runs.current()) is not None and type(new) not in (int, bytes) and not is_mocked():
-            with _harmless:
+            with harmless:
                 given = [each for each in (*args, *kwargs.values()) if type(each) in keys.PLAIN]
                 kind = original.__name__ + (keys.digest(given) if given else "")
                 if (text := draws.drawn_id(run, _caller_of_patch(), kind, str(new))) != str(new):
@@ -139,7 +139,7 @@ def cover_constructor(kind: Any, argument_of: Function) -> None:
     def create(original: Function, made: Any, /, *args: Any, **kwargs: Any) -> None:
         original(made, *args, **kwargs)
         if not (args or kwargs) and (run := runs.current()) is not None and not is_mocked():
-            with _harmless:
+            with harmless:
                 if (text := draws.drawn_id(run, _caller_of_patch(), kind.__name__, str(made))) != str(made):
                     original(made, argument_of(text))
 
