@@ -19,7 +19,7 @@ from bridge.calls.identity.detector import kind_of_member
 from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.commands import Result
 from bridge.calls.stored.ledger import CallPhase, content_members, content_of, step_of
-from bridge.calls.stored.passages import is_passage
+from bridge.calls.stored.passages import is_passage, searchable
 from bridge.calls.stored.requests import RequestWriter, StoredRequest, StoredRequests
 from bridge.forks.secrets import UNKNOWN, StandIns, random_values
 from bridge.journal import CONTENT_BEGINS, REDACTION, Draft, Entry, Kind, chain, tip_of
@@ -292,7 +292,7 @@ class Redaction:
         """An encrypted answer may echo a credential of any form, but not one that is in clear elsewhere."""
         for value in random_values(re.sub(rb'"[\w-]+"\s*:', b"", content)):
             is_known = any(value in each or each in value for each in self._secrets.kinds)
-            if not (is_known or any(value in (each.body or b"") for each in self._entries)):
+            if not (is_known or any(value in searchable(each) for each in self._entries)):
                 self._secrets.add(value, UNKNOWN)
 
     def _content(self, content: bytes, content_type: str, intent: Json) -> bytes:
@@ -358,7 +358,7 @@ class Redaction:
     def _outline(self, outline: Any, value: Any) -> Any:
         """Returns the outline of a request's body with stand-ins. ``...`` is a value that is not stored."""
         if isinstance(outline, dict):
-            members = value if isinstance(value, dict) else {}
+            members = keys.outlined_members(outline, value) or {}
             return {
                 self._text(name): self._outline(each, members.get(name, ...)) for name, each in outline.items()
             }
