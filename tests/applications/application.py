@@ -16,6 +16,18 @@ from tests.frameworks import environments
 PINS = Path(__file__).parent / "pins"
 PROJECTS = Path(__file__).parent / "projects"
 INSTALLATIONS = Path(os.environ.get("DHP_TEST_APPLICATIONS") or Path(sys.prefix) / "applications").resolve()
+TOKEN = "a-client-token-for-tests"
+BEARER = (("Authorization", f"Bearer {TOKEN}"),)
+
+
+def variables(world, prefix):
+    """Returns the variables that lead one provider's SDK to the fake."""
+    return {name: value for name, value in world.provider.env.items() if name.startswith(prefix)}
+
+
+def write_json(file, value):
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(json.dumps(value, indent=1))
 
 
 class Tool(NamedTuple):

@@ -1,28 +1,26 @@
 """The applications, each with the configuration that its manual asks of a user."""
 
-import json
 import os
 import subprocess
 import uuid
 from urllib.parse import quote
 
-from tests.applications.application import PROJECTS, Application, Launch, NodeApplication, Tool, shell
+from tests.applications import node_applications, python_assistants, python_platforms
+from tests.applications.application import (
+    BEARER,
+    PROJECTS,
+    TOKEN,
+    Application,
+    Launch,
+    NodeApplication,
+    Tool,
+    shell,
+    variables,
+    write_json,
+)
 from tests.frameworks.catalog import ASSISTANT_ID, NO_TELEMETRY
 from tests.frameworks.environments import cached
 from tests.published.pythons import PINS as PUBLISHED_PINS
-
-TOKEN = "a-client-token-for-tests"
-BEARER = (("Authorization", f"Bearer {TOKEN}"),)
-
-
-def _variables(world, prefix):
-    """Returns the variables that lead one provider's SDK to the fake."""
-    return {name: value for name, value in world.provider.env.items() if name.startswith(prefix)}
-
-
-def _write_json(file, value):
-    file.parent.mkdir(parents=True, exist_ok=True)
-    file.write_text(json.dumps(value, indent=1))
 
 
 class Agentlings(Application):
@@ -36,9 +34,9 @@ class Agentlings(Application):
 
     def configure(self, programs, directory, world):
         agent = {"name": "clerk", "description": "Processes orders.", "tools": ["bash"]}
-        _write_json(directory / "project" / "agent.yaml", agent)
+        write_json(directory / "project" / "agent.yaml", agent)
         env = {"AGENT_HOST": "127.0.0.1", "AGENT_PORT": "{port}", "AGENT_API_KEY": TOKEN}
-        return Launch([programs / "agentling", "run", "--dir", "."], env | _variables(world, "ANTHROPIC"))
+        return Launch([programs / "agentling", "run", "--dir", "."], env | variables(world, "ANTHROPIC"))
 
 
 class Gptme(Application):
@@ -52,7 +50,7 @@ class Gptme(Application):
 
     def configure(self, programs, directory, world):
         command = [programs / "gptme-server", "serve", "--port", "{port}", "--model", "local/gpt-4o"]
-        return Launch(command, {"GPTME_SERVER_TOKEN": TOKEN, **_variables(world, "OPENAI")})
+        return Launch(command, {"GPTME_SERVER_TOKEN": TOKEN, **variables(world, "OPENAI")})
 
 
 class LangGraphDev(Application):
@@ -66,7 +64,7 @@ class LangGraphDev(Application):
 
     def configure(self, programs, directory, world):
         command = [programs / "langgraph", "dev", "--port", "{port}", "--no-browser"]
-        return Launch(command, {"SHOP": world.shop.url, **_variables(world, "OPENAI")})
+        return Launch(command, {"SHOP": world.shop.url, **variables(world, "OPENAI")})
 
 
 class Bindu(Application):
@@ -85,7 +83,7 @@ class Bindu(Application):
 
     def configure(self, programs, directory, world):
         env = {"PORT": "{port}", "SHOP": world.shop.url, "TELEMETRY_ENABLED": "false", "AGNO_TELEMETRY": "false"}
-        return Launch([programs / "python", self.program], env | _variables(world, "OPENAI"))
+        return Launch([programs / "python", self.program], env | variables(world, "OPENAI"))
 
     def params(self, message):
         configuration = {"acceptedOutputModes": ["text/plain"]}
@@ -125,7 +123,7 @@ class PocketPaw(Application):
             "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
         }
         command = [programs / "pocketpaw", "--host", "127.0.0.1", "--port", "{port}"]
-        return Launch(command, env | _variables(world, "ANTHROPIC"))
+        return Launch(command, env | variables(world, "ANTHROPIC"))
 
     def params(self, message):
         return {"message": {**message, "parts": [{**part, "type": "text"} for part in message["parts"]]}}
@@ -157,7 +155,7 @@ class OpenClaw(NodeApplication):
             "logging": {"file": str(directory / "tmp" / "openclaw.log")},  # the default is shared by all trials
             "update": {"checkOnStart": False},
         }
-        _write_json(directory / "home" / ".openclaw" / "openclaw.json", settings)
+        write_json(directory / "home" / ".openclaw" / "openclaw.json", settings)
         env = {"PATH": self.path, "OPENCLAW_DISABLE_BONJOUR": "1"}
         return Launch([programs / "openclaw", "gateway", "--port", "{port}"], env)
 
@@ -177,9 +175,9 @@ class Nemo(Application):
             "llms": {"model": model},
             "workflow": {"_type": "tool_calling_agent", "llm_name": "model", "tool_names": ["shop"]},
         }
-        _write_json(directory / "project" / "config.yml", settings)
+        write_json(directory / "project" / "config.yml", settings)
         command = [programs / "nat", "a2a", "serve", "--config_file", "config.yml"]
-        env = {"NAT_TELEMETRY_ENABLED": "false", **_variables(world, "OPENAI")}
+        env = {"NAT_TELEMETRY_ENABLED": "false", **variables(world, "OPENAI")}
         return Launch([*command, "--host", "127.0.0.1", "--port", "{port}"], env)
 
 
@@ -193,10 +191,10 @@ class AgentCrew(Application):
 
     def configure(self, programs, directory, world):
         shop = {"enabledForAgents": ["clerk"], "streaming_server": True, "url": f"{world.shop.url}/mcp"}
-        _write_json(directory / "project" / "mcp.json", {"shop": shop})
+        write_json(directory / "project" / "mcp.json", {"shop": shop})
         command = [programs / "agentcrew", "a2a-server", "--host", "127.0.0.1", "--port", "{port}"]
         command += ["--provider", "openai", "--agent-config", "agents.toml", "--mcp-config", "./mcp.json"]
-        return Launch(command, _variables(world, "OPENAI"))
+        return Launch(command, variables(world, "OPENAI"))
 
 
 class FastAgent(Application):
@@ -212,8 +210,8 @@ class FastAgent(Application):
     def configure(self, programs, directory, world):
         command = [programs / "fast-agent", "serve", "--transport", "a2a", "--port", "{port}"]
         command += ["--model", "openai.gpt-4o", "--url", f"{world.shop.url}/mcp", "--config-path", "settings.yaml"]
-        _write_json(directory / "project" / "settings.yaml", {"openai": {"base_url": f"{world.provider.url}/v1"}})
-        return Launch(command, _variables(world, "OPENAI"))
+        write_json(directory / "project" / "settings.yaml", {"openai": {"base_url": f"{world.provider.url}/v1"}})
+        return Launch(command, variables(world, "OPENAI"))
 
 
 class Langflow(Application):
@@ -241,7 +239,7 @@ class Langflow(Application):
             "LANGFLOW_SAVE_DB_IN_CONFIG_DIR": "true",
         }
         command = [programs / "langflow", "run", "--host", "127.0.0.1", "--port", "{port}", "--no-open-browser"]
-        return Launch(command, env | _variables(world, "OPENAI"))
+        return Launch(command, env | variables(world, "OPENAI"))
 
     def _flows(self, programs):
         """Returns a directory with the flow. It holds the source of Langflow's components, so it is generated."""
@@ -261,7 +259,7 @@ APPLICATIONS = {
     application.name: application()
     for application in (
         Agentlings, Gptme, LangGraphDev, Bindu, BinduAsync, Nemo, AgentCrew, FastAgent, PocketPaw, OpenClaw,
-        Langflow,
+        Langflow, *node_applications.ALL, *python_assistants.ALL, *python_platforms.ALL,
     )
 }  # fmt: skip
 QUICK = ("agentlings", "langgraph_dev")

@@ -1,0 +1,3 @@
+"""Applications in Node, each with the configuration that its manual asks of a user."""
+
+ALL = ()

@@ -1,0 +1,3 @@
+"""Platforms and servers for agents in Python, each with the configuration that its manual asks of a user."""
+
+ALL = ()
