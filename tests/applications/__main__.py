@@ -14,9 +14,10 @@ import tempfile
 from contextlib import nullcontext
 from pathlib import Path
 
-from tests.applications import report, trial
+from tests.applications import containers, report, trial
 from tests.applications.catalog import APPLICATIONS
 from tests.applications.world import POINTS
+from tests.container import engine
 from tests.published import isolation
 
 DETAIL_WIDTH = 400
@@ -35,6 +36,7 @@ def parse():
         help="keep each trial's files here. A kept run alone is used again, unless --way includes alone",
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write every trial's row to this file")
+    parser.add_argument("--containers", action="store_true", help="run the sidecar by the README's compose lines")
     parser.add_argument("--install", action="store_true", help="only install the applications")
     given = parser.parse_args()
     if unknown := [name for name in given.names if name not in APPLICATIONS]:
@@ -42,7 +44,7 @@ def parse():
     return given
 
 
-def examine(application, ways, points, directory):
+def examine(application, ways, points, directory, docker):
     """Yields the row of each trial, beginning with the run alone."""
     kept = directory / "alone"
     alone = trial.Outcome.load(kept) if "alone" not in ways and (kept / "outcome.json").exists() else None
@@ -54,7 +56,9 @@ def examine(application, ways, points, directory):
     kills = [point for point in points if point in application.points]
     for way, chosen in {"retry": kills, "sidecar": [None], "kill": kills}.items():
         for point in chosen if way in ways else ():
-            outcome = trial.run(application, way, point, directory / (f"{way}-{point}" if point else way))
+            outcome = trial.run(
+                application, way, point, directory / (f"{way}-{point}" if point else way), docker=docker
+            )
             yield report.compare(application.name, way, point, outcome, alone)
 
 
@@ -70,11 +74,17 @@ def main():
         application.install()
     if given.install:
         return 0
+    if given.containers and not isolation.has_entered():  # a build needs the package index
+        engine.find().build()
     isolation.enter()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the trial stops its processes
-    with nullcontext(given.keep) if given.keep else tempfile.TemporaryDirectory() as parent:
+    with (
+        nullcontext(given.keep) if given.keep else tempfile.TemporaryDirectory() as parent,
+        containers.docker_host() if given.containers else nullcontext() as docker,
+    ):
         for application in applications:
-            for row in examine(application, given.way, given.at, Path(parent).resolve() / application.name):
+            directory = Path(parent).resolve() / application.name
+            for row in examine(application, given.way, given.at, directory, docker):
                 rows.append(row)
                 say(f"{row.application} {f'{row.way} {row.point}'.strip()} ({row.seconds} s): {row.summary()}")
                 for line in row.details if row.way != "retry" else ():

@@ -11,6 +11,7 @@ import uuid
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
+from functools import partial
 from pathlib import Path
 
 import httpx
@@ -19,6 +20,7 @@ import psutil
 from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH
 from tests.applications.client import Client, Turn
+from tests.applications.containers import Composed
 from tests.applications.world import ANSWER, CUSTOMERS, KILLED_TURN, STEPS, World, order_of, prompt
 from tests.published.coding_agents.session import ORDINARY_USER
 from tests.published.harness import Served
@@ -69,13 +71,20 @@ class TrialError(Exception):
     """The application did not start, or did not reach the point of its kill."""
 
 
-def run(application, way, point, directory, model_s=0):
-    """Holds a trial in a directory, whose earlier content it replaces, and returns its outcome."""
+def run(application, way, point, directory, model_s=0, docker=None):
+    """Holds a trial in a directory, whose earlier content it replaces, and returns its outcome.
+
+    With ``docker``, a trial under the sidecar runs in containers of that engine.
+    """
     shutil.rmtree(directory, ignore_errors=True)
     (directory / "project").mkdir(parents=True)
     began, outcome = time.monotonic(), Outcome()
-    with World(application.tool, point, reasoning=application.reasoning, model_s=model_s) as world:
-        trial = _Trial(application, world, directory, outcome, has_sidecar=way in ("sidecar", "kill"))
+    has_sidecar = way in ("sidecar", "kill")
+    docker = docker if has_sidecar else None
+    host = docker.host if docker else "127.0.0.1"
+    with World(application.tool, point, reasoning=application.reasoning, model_s=model_s, host=host) as world:
+        kind = partial(_ContainerTrial, docker) if docker else _Trial
+        trial = kind(application, world, directory, outcome, has_sidecar=has_sidecar)
         with trial.served:
             try:
                 trial.converse(point)
@@ -99,19 +108,21 @@ class _Trial:
         self._application, self._world, self._directory, self._outcome = application, world, directory, outcome
         self._store = f"sqlite:///{directory}/journal.db" if has_sidecar else None
         self._contexts = {customer: str(uuid.uuid4()) for customer in CUSTOMERS}
-        launch = application.set_up(directory, world)
-        self.served = Served(
+        self.served = self._serve(application.set_up(directory, world))
+        self.served.web.headers.update(application.headers)
+        self._client = Client(application, self.served)
+
+    def _serve(self, launch):
+        return Served(
             launch.command,
-            directory,
-            sidecar=has_sidecar,
+            self._directory,
+            sidecar=bool(self._store),
             env=launch.env,
-            cwd=directory / "project",
-            card=application.card,
+            cwd=self._directory / "project",
+            card=self._application.card,
             gives_url=False,
             before=ORDINARY_USER if os.geteuid() == 0 else (),
         )
-        self.served.web.headers.update(application.headers)
-        self._client = Client(application, self.served)
 
     def converse(self, point):
         began = time.monotonic()
@@ -169,11 +180,15 @@ class _Trial:
         while not all(self._end_of(*item) for item in sent.items()):
             if time.monotonic() > deadline:
                 raise TrialError("it did not serve on its port again after the kill")
-            with suppress(httpx.TransportError):
-                card = f"http://127.0.0.1:{self.served.agent_port}{self._application.card or CARD_PATH}"
-                if self.served.web.get(card, timeout=self._application.turn_timeout_s).is_success:
-                    return
+            if self._has_card():
+                return
             time.sleep(POLL_S)
+
+    def _has_card(self):
+        with suppress(httpx.TransportError):
+            card = f"http://127.0.0.1:{self.served.agent_port}{self._application.card or CARD_PATH}"
+            return self.served.web.get(card, timeout=self._application.turn_timeout_s).is_success
+        return False
 
     def _send(self, customers, turn):
         """Starts a turn of each conversation. An application that takes one at a time gets them in order."""
@@ -196,6 +211,10 @@ class _Trial:
             if time.monotonic() > deadline or all(self._end_of(*item) for item in sent.items()):
                 raise TrialError(f"its conversations did not reach {point}")
             time.sleep(POLL_S / 10)
+        self._kill()
+        self._world.gate.open()
+
+    def _kill(self):
         victims = self._agent_processes() if self._store else self.served.family()
         for victim in victims:
             with suppress(psutil.NoSuchProcess):
@@ -205,7 +224,6 @@ class _Trial:
                 time.sleep(0.01)
         if not self._store:
             self.served.process.wait()
-        self._world.gate.open()
 
     def _is_ready_for_kill(self, sent):
         """Returns whether each conversation is at the gate, or else waits behind another one or was refused."""
@@ -247,7 +265,7 @@ class _Trial:
         return None
 
     def _views(self):
-        if not self._store or not (self._directory / "journal.db").exists():
+        if not self._store or not Path(self._store.removeprefix("sqlite:///")).exists():
             return []
         with open_journals(self._store) as reader:
             return [reader.view(task) for task in reader.find("")]  # views() leaves out replies
@@ -266,6 +284,26 @@ class _Trial:
         command = [Path(sys.executable).with_name("dhp-sidecar"), "show", "--all", "--store", self._store, task]
         with (self._directory / "show.txt").open("a") as file:
             subprocess.run(command, env={"HOME": self.served.home}, stdout=file, stderr=file, check=False)
+
+
+class _ContainerTrial(_Trial):
+    """Kills the agent's container and starts it again, as the README shows."""
+
+    def __init__(self, docker, *arguments, **options):
+        self._docker = docker
+        super().__init__(*arguments, **options)
+        self._store = self.served.store
+
+    def _serve(self, launch):
+        return Composed(self._docker, launch, self._directory, self._application.card)
+
+    def _has_card(self):
+        return self.served.has_card()
+
+    def _kill(self):
+        self.served.kill_agent()
+        self._world.gate.open()
+        self.served.start()
 
 
 def _summary(end, order):

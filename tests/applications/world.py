@@ -85,14 +85,15 @@ class World:
         outlines: for each order, the ``outline`` of the request that got its answer.
     """
 
-    def __init__(self, tool, point, *, reasoning, model_s=0):
+    def __init__(self, tool, point, *, reasoning, model_s=0, host="127.0.0.1"):
         self._tool, self._lock, self._model_s = tool, threading.Lock(), model_s
         self.gate = Gate(point)
         self.effects, self.loop_calls, self.side_calls, self.outlines = Counter(), Counter(), 0, {}
         self._servers = ExitStack()
-        self.shop = self._servers.enter_context(Server(_Till))
+        self.shop = self._servers.enter_context(Server(_Till, host=host))
         self.shop.place = self._place
-        self.provider = self._servers.enter_context(Provider(self._reply, reasoning=reasoning, models=["gpt-4o"]))
+        provider = Provider(self._reply, reasoning=reasoning, models=["gpt-4o"], host=host)
+        self.provider = self._servers.enter_context(provider)
 
     def __enter__(self):
         return self

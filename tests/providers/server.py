@@ -88,12 +88,13 @@ class Provider(ThreadingHTTPServer):
         reasoning: bool = False,
         models: Sequence[str] = ("fake",),
         tls: ssl.SSLContext | None = None,
+        host: str = "127.0.0.1",
     ) -> None:
-        super().__init__(("127.0.0.1", 0), _Handler)
+        super().__init__((host, 0), _Handler)
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
         self.script, self.reasoning, self.models = script, reasoning, models
-        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
+        self.url = f"{'https' if tls else 'http'}://{host}:{self.server_port}"
         self.log: list[Exchange] = []
         self.stored: Json = {}
         self.failures: list[Exception] = []

@@ -39,9 +39,13 @@ def run(module, *arguments):
     return done.stdout
 
 
+def has_entered():
+    return _VARIABLE in os.environ
+
+
 def enter():
     """Starts this program again in a namespace, unless it is in one. Exits if the system permits none."""
-    if _VARIABLE in os.environ:
+    if has_entered():
         _configure(0x8914, struct.pack("16sH22x", b"lo", 0x41))  # SIOCSIFFLAGS: up and running
         return
     for command in UNSHARE if shutil.which("unshare") else ():
@@ -54,7 +58,7 @@ def enter():
 @cache
 def resolve(hosts):
     """Makes these names lead to ``ADDRESS``, which becomes an address of the namespace. It works once."""
-    assert _VARIABLE in os.environ, "call enter() first"
+    assert has_entered(), "call enter() first"
     _configure(
         0x8916, struct.pack("16sH2x4s16x", b"lo:1", socket.AF_INET, socket.inet_aton(ADDRESS))
     )  # SIOCSIFADDR
