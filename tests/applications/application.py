@@ -73,6 +73,7 @@ class Application:
         rpc: the path of its JSON-RPC endpoint.
         protocol: the version of A2A that its client speaks.
         streams: whether its client asks for a stream.
+        answers_in_history: it answers only in a task's history, without an artifact or a status message.
         headers: its client's credentials, as pairs.
         start_timeout_s: how long it may take to serve its card.
         turn_timeout_s: how long a turn may take before it counts as hung.
@@ -90,6 +91,7 @@ class Application:
     rpc = "/"
     protocol = "1.0"
     streams = True
+    answers_in_history = False
     headers = ()
     start_timeout_s = 60
     turn_timeout_s = 60

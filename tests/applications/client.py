@@ -53,10 +53,10 @@ class Client:
         if response.is_error:
             return Turn("error", f"{response.status_code} {response.text}")
         frames = re.findall(r"^data:(.*)", response.text, re.MULTILINE) or [response.text]
-        return _fold([json.loads(frame) for frame in frames])
+        return _fold([json.loads(frame) for frame in frames], self._application.answers_in_history)
 
 
-def _fold(responses):
+def _fold(responses, reads_history):
     state, task, context = "message", "", ""
     said, artifacts = "", {}
     for response in responses:
@@ -72,10 +72,16 @@ def _fold(responses):
             task = event.get("taskId") or event.get("task_id") or event.get("id") or task
         for message in (event, status.get("message") or {}):
             said += _text_of(message)
+        if reads_history:
+            said += "".join(_text_of(message) for message in event.get("history") or () if _is_agents(message))
         for artifact in filter(None, [event.get("artifact"), *(event.get("artifacts") or ())]):
             key = artifact.get("artifactId") or artifact.get("artifact_id")
             artifacts[key] = (artifacts.get(key, "") if event.get("append") else "") + _text_of(artifact)
     return Turn(state, " ".join([said, *artifacts.values()]), task, context)
+
+
+def _is_agents(message):
+    return message["role"] in ("agent", "ROLE_AGENT")
 
 
 def _text_of(holder):
