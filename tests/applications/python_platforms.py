@@ -8,7 +8,11 @@ from tests.frameworks.catalog import NO_TELEMETRY
 
 
 class ProtoAgent(Application):
-    """Keeps tasks, checkpoints, memories and schedules in SQLite, and summaries of sessions in files."""
+    """Keeps tasks, checkpoints, memories and schedules in SQLite, and summaries of sessions in files.
+
+    Its prompts quote the other sessions, which it reads again after a minute or a restart. From then on the
+    script's answers name both customers, also without a sidecar.
+    """
 
     name = "protoagent"
     package = "protolabs-agent"
