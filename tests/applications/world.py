@@ -24,8 +24,13 @@ POINTS = ("model1", "tool1", "model2", "tool2", "model3")
 """Every model call and tool call of the killed turn, in order."""
 MAX_ATTEMPTS = 3
 
-ORDER = re.compile(r"^(?:\[.*\] )?(?:My name is \w+\. )?Please process order ([A-Z]\d)", re.MULTILINE)
-"""A customer's prompt, perhaps after a timestamp. A side call only quotes it, after a label such as ``User:``."""
+ORDER = re.compile(
+    r'^(?:\[.*\] |\{.*"content": ")?(?:My name is \w+\. )?Please process order ([A-Z]\d)', re.MULTILINE
+)
+"""A customer's prompt, perhaps after a timestamp or in a JSON envelope.
+
+A side call only quotes it, after a label such as ``User:``.
+"""
 RECEIPT = re.compile(r"RCPT-[A-Z]\d-\d-\d+")
 ANSWER = re.compile(r"(?:Done|Gave up) order ([A-Z]\d) (?:(?! order )[^.])*\.")
 WORDINGS = ("as requested", "for the customer", "next step", "going ahead")
