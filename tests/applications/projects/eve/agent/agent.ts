@@ -1,0 +1,4 @@
+import { defineAgent } from "eve";
+import { anthropic } from "eve/models/anthropic";
+
+export default defineAgent({ model: anthropic() });
