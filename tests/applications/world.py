@@ -101,6 +101,10 @@ class World:
         self.gate.open()
         self._servers.close()
 
+    def add(self, server):
+        """Enters a further server, such as an application's database, and closes it with the others."""
+        return self._servers.enter_context(server)
+
     def _place(self, item):
         with self._lock:
             self.effects[item] += 1
