@@ -1,9 +1,14 @@
 """Applications in Node, each with the configuration that its manual asks of a user."""
 
 import base64
+import hmac
+import json
 import shutil
 import subprocess
+from pathlib import Path
+from urllib.parse import urlsplit
 
+from sidecar.testing.postgres import PostgresServer
 from tests.applications.application import PROJECTS, TOKEN, Launch, NodeApplication, variables
 from tests.frameworks.catalog import NO_TELEMETRY
 from tests.frameworks.environments import cached
@@ -69,4 +74,57 @@ class Eve(BuiltApplication):
         return {"message": message}
 
 
-ALL = (Eve,)
+def _jwt(claims, secret):
+    def encode(data):
+        return base64.urlsafe_b64encode(data).rstrip(b"=")
+
+    signed = b".".join(encode(json.dumps(part).encode()) for part in ({"alg": "HS256"}, claims))
+    return (signed + b"." + encode(hmac.digest(secret.encode(), signed, "sha256"))).decode()
+
+
+class AgentNative(BuiltApplication):
+    """Builder.io's Agent-Native. Keeps tasks, leases, runs and usage in Postgres."""
+
+    name = "agent_native"
+    package = "@agent-native/core"
+    program = "agent-native"
+    settings = (
+        ("NODE_ENV", "production"),
+        ("NITRO_PRESET", "node"),
+        ("AGENT_NATIVE_TELEMETRY_DISABLED", "1"),
+        ("DATABASE_URL", "postgresql://database.invalid/clerk"),  # the build only reads which kind it is
+    )
+    rpc = "/_agent-native/a2a"
+    protocol = "0.3"
+    streams = False
+    secret = f"{TOKEN}-that-signs-others"
+    headers = (("Authorization", f"Bearer {_jwt({'sub': 'shop@example.com'}, secret)}"),)
+
+    def configure(self, programs, directory, world):
+        env = {
+            "HOST": "127.0.0.1",
+            "PORT": "{port}",
+            "DATABASE_URL": _postgres(world),
+            "A2A_SECRET": self.secret,
+            "BETTER_AUTH_SECRET": f"{TOKEN}-that-signs-sessions",
+            "SHOP": world.shop.url,
+        }
+        _run([programs / "tsx", "scripts/migrate.ts"], directory, self._env | env)
+        return Launch([programs / self.program, "start"], env | variables(world, "ANTHROPIC"))
+
+    def params(self, message):
+        parts = [{**part, "type": "text"} for part in message["parts"]]
+        return {"message": {**message, "parts": parts}, "contextId": message["contextId"]}
+
+
+def _postgres(world):
+    """Returns the URL of a new server at the world's address. It outlives a kill, and ends with the world."""
+    host = urlsplit(world.shop.url).hostname
+    server = world.add(PostgresServer({"listen_addresses": ",".join({"127.0.0.1", host})}))
+    ((rules,),) = server.query("SHOW hba_file")
+    Path(rules).write_text("host all all all scram-sha-256\n")
+    server.query("SELECT pg_reload_conf()")
+    return server.url().replace("127.0.0.1", host)
+
+
+ALL = (Eve, AgentNative)
