@@ -31,8 +31,14 @@ class Shop(RawAgent):
         self.ids, self.admits, self._runs = ids, lambda _: 0, set()
 
     async def crash(self, stage, sidecar):
+        """Stays down until the runs know it. One that finds the agent back asks with a signature of another body."""
+
+        async def is_noticed():
+            states = [(await stage.handoff(task)).state for task in await stage.task_ids()]
+            return await stage.reasons(sidecar) and "running" not in states
+
         async with self.down():
-            await wait_for(lambda: stage.reasons(sidecar))
+            await wait_for(is_noticed)
             for run in self._runs:
                 run.cancel()
             self.tasks.clear()
