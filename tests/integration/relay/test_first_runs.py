@@ -31,7 +31,7 @@ class Shop(RawAgent):
         self.ids, self.admits, self._runs = ids, lambda _: 0, set()
 
     async def crash(self, stage, sidecar):
-        """Stays down until the runs know it. One that finds the agent back asks with a signature of another body."""
+        """Stays down until the runs have noticed. Otherwise one would poll, with the message's signature."""
 
         async def is_noticed():
             states = [(await stage.handoff(task)).state for task in await stage.task_ids()]
