@@ -117,8 +117,6 @@ class AgentOperations:
 
     async def prepare(self) -> on.Prepared:
         """Carries out ``Prepare``."""
-        if self.client.tap is not None:
-            self.client.tap.forget()
         await self.run_canceled()
         async with self.output.loaded(self.relay.run):
             self.relay = self._requests.relay(self._viewer, rerun=True)
@@ -544,7 +542,9 @@ class AgentOperations:
     def detach(self, *, alive: bool) -> None:
         """Frees the resources of the run, for ``Detach``."""
         self.close_stream()
-        if (tap := self.client.tap) is not None and (alive or self._journal.handoff.state in GIVEN_UP):
+        # If the turn goes on in another run, this run's error is not the task's.
+        goes_on = alive or self._journal.handoff.state in (*GIVEN_UP, State.RUNNING)
+        if (tap := self.client.tap) is not None and goes_on:
             tap.forget()
         elif tap is not None:
             tap.stop()

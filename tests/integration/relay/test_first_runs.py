@@ -200,6 +200,32 @@ async def test_a_task_whose_payment_is_spent_waits_for_its_client(stage: Stage, 
     await stage.verify()
 
 
+async def test_an_answer_to_a_task_that_the_agent_has_lost_gets_the_reruns_result(stage: Stage):
+    asked = []
+
+    async def forgets(exchange):
+        """Its re-run ends with a single event, which the client's handler reads together with the turn's end."""
+        said = exchange.rpc["params"].get("message")
+        await exchange.head()
+        if said is None or said.get("taskId") in asked[:1]:
+            await exchange.event(error=NOT_FOUND)
+        elif "taskId" in said:
+            done = {"taskId": said["taskId"], "contextId": "c", "status": {"state": COMPLETED}}
+            await exchange.event({"statusUpdate": done})
+        else:
+            asked.append(str(uuid4()))
+            await exchange.event(
+                {"task": {"id": asked[-1], "contextId": "c", "status": {"state": INPUT_REQUIRED}}}
+            )
+        await exchange.end()
+
+    async with RawAgent(forgets) as agent:
+        sidecar = await started(stage, agent)
+        task, _ = last_of(await call(stage, sidecar, "SendStreamingMessage", message("ask")))
+        answered = await call(stage, sidecar, "SendStreamingMessage", message("yes", taskId=task))
+        assert ("error" in answered.text, last_of(answered)) == (False, (task, COMPLETED))
+
+
 async def test_a_header_of_a_late_response_reaches_the_client(stage: Stage):
     async with Shop() as shop:
         sidecar = await started(stage, shop, front__keep_alive_s=2)
