@@ -515,7 +515,8 @@ def stream_ended(run: Run, reply: on.StreamEnded, facts: Facts) -> Step:
             return _enter(run, RunPhase.PROBING, do.Probe())
         return _run_is_gone(run, on.TaskMissing(supported=False), facts)
     run = run._replace(undelivered=None)
-    if end.how is Close.CLEAN and (end.shape.looks_complete or facts.needs_credentials):
+    is_in_task = end.shape.has_result and not end.shape.artifacts  # as in the response to a blocking call
+    if end.how is Close.CLEAN and (end.shape.looks_complete or is_in_task or facts.needs_credentials):
         return _after([do.SetTimer(rules.QUIET_MS, on.QuietTimeout())], _read_task(run._replace(quiet=True)))
     return _read_task(run)
 

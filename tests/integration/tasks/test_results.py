@@ -169,6 +169,17 @@ async def test_a_call_returns_where_the_agent_sends_its_result_and_never_ends_th
     await stage.verify()
 
 
+async def test_a_blocking_call_returns_there_also_if_its_task_gets_another_id(stage):
+    play = Play(
+        SendStreamingMessage=stream(task(WORKING), chunk("all", append=False, last=True)), GetTask=stored(WORKING)
+    )
+    async with RawAgent(play) as agent:
+        sidecar = await started(stage, agent)
+        first, second = [(await stage.rpc(sidecar, "SendMessage", message(text)))["task"] for text in "ab"]
+        assert first["id"] != second["id"]
+        assert (second["status"]["state"], all_text(second["artifacts"])) == (WORKING, "all")
+
+
 @pytest.mark.parametrize("keeps_tasks", [True, False])
 async def test_a_stream_ends_where_the_agents_ends_with_a_request_for_credentials(stage, keeps_tasks):
     asks = "TASK_STATE_AUTH_REQUIRED"
