@@ -22,6 +22,8 @@ from tests.published.harness import TIMEOUT_S, Served
 USER = "65534:65534"
 POLL_S = 0.5
 PROGRAMS = ("/usr", "/etc/alternatives")
+PRIVILEGED = ("sudo", "doas", "newuidmap")
+"""The base image lacks these, and the sidecar observes no command beside them. So they are hidden."""
 
 
 @contextmanager
@@ -48,6 +50,7 @@ class Composed(Served):
         variables = (NO_TELEMETRY | own | launch.env).items()
         (directory / "agent.env").write_text("".join(f"{name}='{self._text(text)}'\n" for name, text in variables))
         mounts = [*(f"{path}:{path}:ro" for path in (*PROGRAMS, INSTALLATIONS)), f"{directory}:{directory}"]
+        mounts += [f"/dev/null:{path}:ro" for path in filter(None, map(shutil.which, PRIVILEGED))]
         lines = compose_lines().replace(
             '"dhp:/dhp:ro"', ", ".join(f'"{path}"' for path in ["dhp:/dhp:ro", *mounts])
         )
