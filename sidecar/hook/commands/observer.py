@@ -125,11 +125,12 @@ def is_supported() -> bool:
 
 
 def _memory_of(pid: int, address: int, size: int) -> bytes:
-    buffer = (_Char * size)()
-    local, remote = struct.pack("PP", _ctypes.addressof(buffer), size), struct.pack("PP", address, size)
-    if _call("process_vm_readv", pid, local, 1, remote, 1, 0) != size:
-        raise OSError(_ctypes.get_errno(), "the arguments cannot be read")
-    return bytes(buffer)
+    """Docker 20.10 forbids ``process_vm_readv``. An address's top byte is a tag, and no part of the offset."""
+    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+        data = os.pread(memory.fileno(), size, address % (1 << 56))
+    if len(data) != size:
+        raise OSError(errno.EFAULT, "the arguments cannot be read")
+    return data
 
 
 def text_of(pid: int, address: int) -> str:
