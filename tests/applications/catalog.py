@@ -5,7 +5,14 @@ import subprocess
 import uuid
 from urllib.parse import quote
 
-from tests.applications import node_applications, python_assistants, python_platforms
+from tests.applications import (
+    node_applications,
+    node_servers,
+    python_assistants,
+    python_platforms,
+    python_servers,
+    python_workbenches,
+)
 from tests.applications.application import (
     BEARER,
     PROJECTS,
@@ -260,6 +267,7 @@ APPLICATIONS = {
     for application in (
         Agentlings, Gptme, LangGraphDev, Bindu, BinduAsync, Nemo, AgentCrew, FastAgent, PocketPaw, OpenClaw,
         Langflow, *node_applications.ALL, *python_assistants.ALL, *python_platforms.ALL,
+        *node_servers.ALL, *python_servers.ALL, *python_workbenches.ALL,
     )
 }  # fmt: skip
 QUICK = ("agentlings", "langgraph_dev")
