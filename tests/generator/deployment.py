@@ -125,6 +125,12 @@ class Deployment:
         done = await asyncio.to_thread(subprocess.run, command, capture_output=True, check=False)
         return None if done.returncode else json.dumps(json.loads(done.stdout)["request"])
 
+    async def calls_of(self, task):
+        """Returns what ``calls`` lists for a task."""
+        command = [*self._program, "calls", "--store", self._journals, "--json", task]
+        output = await asyncio.to_thread(subprocess.check_output, command)
+        return [json.loads(line) for line in output.splitlines()]
+
     async def verdict_of(self, task):
         """Returns what ``show`` says about a task's protection."""
         command = [*self._program, "show", "--store", self._journals, "--json", task]

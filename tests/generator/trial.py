@@ -10,6 +10,7 @@ import time
 from collections import Counter, defaultdict
 from contextlib import suppress
 from dataclasses import dataclass, field
+from http import HTTPStatus
 
 import aiohttp
 
@@ -387,8 +388,12 @@ class Trial:
         self._spawn(recover())
 
     def _last_writes(self):
-        """Returns the database writes whose outcomes may still await their commit, which no agent waits for."""
-        is_writing = {self.task_of(at).at for at in self._open if oracle.is_quick_write(self.words[at])}
+        """Returns the database writes whose outcomes may still await their commit, which no agent waits for.
+
+        A held write has been sent, so the outcome before it has been committed.
+        """
+        held = (at for at in self._open if oracle.is_held(self.words[at]))
+        is_writing = {self.task_of(at).at for at in held if oracle.is_quick_write(self.words[at])}
         return {
             at
             for task, (at, ended) in self._unsettled.items()
@@ -571,6 +576,8 @@ class Trial:
                 truths[step] = None
             elif step.startswith("call-"):
                 truths[step] = _truth(task, words, answers)
+                if truths[step] is None and len(self._doubted[key]) == 1 and all(map(_is_sqlite_insert, words)):
+                    truths[step] = await self._count_rows(task, answers)
             elif step:
                 truths[step] = [None] if step in GO_ON_IF_DONE else []
         order = {"task": task.id, "action": "fail", "why": "the operator cannot tell", "by": "generator"}
@@ -587,6 +594,24 @@ class Trial:
             self.unanswered |= {} if oracle.BURST in truths else {task.at: review["reason"]}
         async with self._web.post(f"{self.deployment.control}/tasks", json=order) as answer:
             self.timeline.append(f"        operator: {order} gets {answer.status} {await answer.text()}")
+
+    async def _count_rows(self, task, answers):
+        """Decides about one of several equal inserts: it has happened if there are more rows than known commits."""
+        own = {at: word for at, word in self.words.items() if at.startswith(f"{task.at}.")}
+        if any(word.get("claims") for word in own.values()):  # those make a second commit
+            return None
+        rows = [at for at, word in own.items() if at in answers and _is_sqlite_insert(word)]
+        calls = await self.deployment.calls_of(task.id)
+        commits = {
+            call["step"]
+            for call in calls
+            if call["target"].startswith("sql:/") and call["effect"] and call["status"] == HTTPStatus.OK
+        }
+        return [None] if len(rows) > len(commits) else []
+
+
+def _is_sqlite_insert(word):
+    return word["do"] == "insert" and word["database"] == "sqlite" and "visit." not in word["at"]
 
 
 def _truth(task, words, answers):

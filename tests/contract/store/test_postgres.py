@@ -235,7 +235,9 @@ async def test_a_failover_that_lost_commits_is_reported_and_forks_nothing(
         keeps, forgets, dies, gateway = [await open_store(url) for _ in range(4)]
         writers = {"kept": keeps, "forgotten": forgets, "orphan": dies}
         early = {task: await begin(store, task) for task, store in writers.items()}
-        await wait_for(lambda: standby.query("SELECT count(*) FROM dhp.entries") == [(15,)])
+        ((written,),) = postgres_server.query("SELECT pg_current_wal_flush_lsn()")
+        await wait_for(lambda: standby.query(f"SELECT pg_last_wal_replay_lsn() >= '{written}'") == [(True,)])
+        assert standby.query("SELECT count(*) FROM dhp.entries") == [(15,)]
         standby.stop()
         late = {task: await extend(keeps, early[task]) for task in ["kept"]} | {"new": await begin(keeps, "new")}
         monkeypatch.setattr(commits, "REDO_BYTES_MAX", 0)
