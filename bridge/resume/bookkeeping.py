@@ -19,7 +19,8 @@ from typing import Final
 
 from bridge.admission import Verb
 from bridge.jsontext import Json, object_at
-from bridge.resume.transcript import Reply
+from bridge.resume.transcript import Reply, ToolCall
+from bridge.step_kinds import StepKind, database_of
 
 Mark = Sequence[str]
 """Texts that are evidence if a write has all of them."""
@@ -28,13 +29,15 @@ _PLAIN: Final = re.compile(r"[A-Za-z0-9 ,.:;!?_-]+")
 """No usual encoding changes these characters."""
 _TEXT_MIN, _TEXT_MAX, _ID_MIN = 12, 200, 8
 _ID_TAIL: Final = 12
-_OF_PROCESS: Final = re.compile(r".*[./](?:lock|lck|pid)")
+_OF_PROCESS: Final = re.compile(r".*[./](?:lock|lck|pid)|.*-shm")
+"""SQLite's ``-shm`` file has its locks and an index, and every reader writes to it."""
 LEASE_MARKS: Final = (["heartbeat_at"], ["last_heartbeat"])
 """A row with the time of a heartbeat is a process's lock on a job."""
 SETTLED: Final = "settled"
 _OF_LOCKS: Final = re.compile(r"[#_](?:lock|lease|heartbeat)s?\Z")
 _TEMPORARY: Final = re.compile(r"\A\.?tmp\w*\Z|\.te?mp\b")
 _HIDDEN: Final = re.compile(r"(?:/[^/]+)*?/\.(?:local/[^/]+/|config/|cache/)?[^/]+(?=/)")
+_WORD_BREAK: Final = re.compile(r"[\W_]")
 _DATABASE_CLIENT: Final = re.compile(
     r"(?i)sql|postgres|pg8000|mongo|^motor$|maria|tedious|oracle|cassandra|neo4j|memcache|redis|valkey|db$"
 )
@@ -129,6 +132,20 @@ def indexes(places: Collection[str], written: Iterable[str]) -> set[str]:
     return {
         path for path in written if (directory := path.rpartition("/")[0]) in directories and "/." in directory
     }
+
+
+def carries_out(kind: str, label: str, call: ToolCall) -> bool:
+    """Returns whether a step is all that a tool call does: the MCP tool of its name, or its command."""
+    if kind == StepKind.COMMAND:
+        command = label.partition(" ")[2]
+        return bool(command) and any(" ".join(text.split()).startswith(command) for text in call.texts)
+    tool = label.partition("#")[2] if kind in (StepKind.MCP, StepKind.STDIO) else ""
+    return bool(tool) and _WORD_BREAK.sub("", call.name).lower().endswith(_WORD_BREAK.sub("", tool).lower())
+
+
+def is_hidden(place: str) -> bool:
+    """Returns whether a file, or the SQLite file of a table, is in or below a hidden directory."""
+    return bool(_HIDDEN.match(database_of(place) or place))
 
 
 def set_up_by(directory: str, uses: Iterable[tuple[str, str]]) -> Json:

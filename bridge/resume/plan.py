@@ -137,6 +137,7 @@ class _Step:
     is_settled: bool = False
     can_be_looked_up: bool = False  # as a commit to Postgres can
     sets_up: str = ""
+    label: str = ""
 
     def is_within(self, places: Collection[str]) -> bool:
         """Whether it has written only to some places, or has set up the directory of one."""
@@ -219,7 +220,7 @@ class TaskWork:
         phase, call = body["phase"], body["call"]
         if phase in (CallPhase.INTENT, CallPhase.HELD):
             is_effect = body.get("effect") in ("once", "idempotent")
-            names = ("places", "inserts", "counters", "origin", "sets_up")
+            names = ("places", "inserts", "counters", "origin", "sets_up", "label")
             members = {name: body[name] for name in names if name in body}
             self._steps[call] = _Step(body["target"], body.get("kind", ""), is_effect, **members)
             self._steps[call].is_settled = phase == CallPhase.HELD
@@ -302,7 +303,33 @@ class TaskWork:
         for call, step in self._steps.items():
             if step.inserts:
                 (by_tools if _around(call, tools) else by_others).update(step.inserts)
-        return self.places.union(known, bookkeeping.repaired(by_tools, by_others, own_writes))
+        repaired = bookkeeping.repaired(by_tools, by_others, own_writes)
+        return self.places.union(known, repaired, self._beside_outer_tools(tools))
+
+    def _beside_outer_tools(self, tools: Sequence[_Round]) -> set[str]:
+        """Returns the hidden places that the agent has written to while only MCP tools and commands were called.
+
+        Such a tool has no code in the agent, so the write is the application's own, as an audit trail is. A place
+        is left out if another tool may have written to it, or if a write to it can be replayed.
+        """
+        outer = {
+            call.name
+            for position, number in self._asked
+            for span in _around(position, tools)
+            for call in (span.call.reply.calls if span.call.reply else ())
+            if bookkeeping.carries_out(self._steps[number].kind, self._steps[number].label, call)
+        }
+        writes = [(at, name) for at, (verb, name) in self._uses if verb in FILE_VERBS]
+        writes += [(at, table) for at, tables in self._tables_at.items() for table in tables]
+        writes += [(call, place) for call, step in self._steps.items() for place in step.places]
+        found, doubted = (
+            set[str](),
+            {place for step in self._steps.values() if not step.origin for place in step.places},
+        )
+        for position, place in writes:
+            for span in _around(position, tools):
+                (found if span.tools and span.tools <= outer else doubted).add(place)
+        return set(filter(bookkeeping.is_hidden, found - doubted))
 
     def bookkeeping_steps(self, places: Collection[str]) -> list[int]:
         """Returns the steps that have written only to some places.

@@ -596,7 +596,7 @@ class Trial:
             self.timeline.append(f"        operator: {order} gets {answer.status} {await answer.text()}")
 
     async def _count_rows(self, task, answers):
-        """Decides about one of several equal inserts: it has happened if there are more rows than known commits."""
+        """Judges one of several equal inserts: it has happened if there are more rows than known commits."""
         own = {at: word for at, word in self.words.items() if at.startswith(f"{task.at}.")}
         if any(word.get("claims") for word in own.values()):  # those make a second commit
             return None

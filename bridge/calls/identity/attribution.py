@@ -1,16 +1,17 @@
-"""The evidence of which run made a call: a token in its headers, or the run's message in its body."""
+"""The evidence of which run made a call: a token in its headers, or the run's message or arguments in it."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import Enum, auto
 from hashlib import sha256
 from typing import Any, Final, TypeVar
 
 from bridge.calls.identity.keys import Call
 from bridge.calls.services.apis import MODELS, Api
-from bridge.jsontext import object_at
+from bridge.jsontext import object_at, strings_in
 
 Run = TypeVar("Run")
 
@@ -29,6 +30,7 @@ _STATED = re.compile(r"(?:^|,)\s*dhp=([0-9a-f]*)")
 _STATE_MEMBERS_MAX: Final = 32
 _DISTINCTIVE_LENGTH: Final = 12
 """A shorter message, such as "yes", may occur in any text by chance."""
+_ID: Final = re.compile(r"(?=.*\d)(?=.*[A-Za-z])\S{4,}")
 
 
 def run_token(name: str, start: str = "") -> str:
@@ -140,7 +142,7 @@ def quoted_run(messages: Mapping[Run, Iterable[Mapping[str, Any]]], body: object
         messages: the A2A messages that each run was sent.
         body: the parsed body.
     """
-    strings = [each.strip() for each in _strings(body)]
+    strings = [each.strip() for each in strings_in(body)]
     text = "\0".join(strings)
     quoted = {
         run: found for run, sent in messages.items() if (found := [t for t in _texts(sent) if _has(text, t)])
@@ -149,6 +151,26 @@ def quoted_run(messages: Mapping[Run, Iterable[Mapping[str, Any]]], body: object
         return None
     [(run, found)] = quoted.items()
     return run if any(len(each) >= _DISTINCTIVE_LENGTH or each in strings for each in found) else None
+
+
+def ordering_run(arguments: Mapping[Run, Collection[str]], call: Call) -> Run | None:
+    """Returns the only run whose model has given a tool a distinctive value that a call holds, or None.
+
+    Args:
+        arguments: the texts in the tool calls of each run. One that several runs have says nothing.
+        call: its address and its parsed body are searched.
+    """
+    text = "\0".join(strings_in([call.address, call.body]))
+    users = Counter(value for values in arguments.values() for value in {*values})
+    found = {
+        run: held
+        for run, values in arguments.items()
+        if (held := [value for value in values if value and users[value] == 1 and _has(text, value)])
+    }
+    if len(found) != 1:
+        return None
+    [(run, held)] = found.items()
+    return run if any(len(value) >= _DISTINCTIVE_LENGTH or _ID.fullmatch(value) for value in held) else None
 
 
 def _texts(messages: Iterable[Mapping[str, Any]]) -> Iterator[str]:
@@ -167,11 +189,3 @@ def _has(text: str, words: str) -> bool:
             return True
         at = text.find(words, at + 1)
     return False
-
-
-def _strings(value: object) -> Iterator[str]:
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, dict | list):
-        for each in value.values() if isinstance(value, dict) else value:
-            yield from _strings(each)

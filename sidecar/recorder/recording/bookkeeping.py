@@ -17,7 +17,7 @@ from bridge.calls.stored.ledger import CallPhase
 from bridge.jsontext import object_at
 from bridge.resume import bookkeeping
 from bridge.resume.bookkeeping import Mark
-from bridge.resume.transcript import Reply
+from bridge.resume.transcript import Reply, ToolCall
 from bridge.step_kinds import database_of
 from sidecar.base.errors import StoreError
 from sidecar.base.ports import KeyValue
@@ -58,6 +58,7 @@ class RunMarks:
         self._run = run
         self._unread = deque[Callable[[], Reply | None]](maxlen=UNREAD_MAX)
         self._marks = deque[Mark](maxlen=MARKS_MAX)
+        self._calls = deque[ToolCall](maxlen=MARKS_MAX)
         self.files: dict[str, bool] = {}
         self.checked_at, self.has_ended_loop = 0.0, False
 
@@ -67,13 +68,25 @@ class RunMarks:
 
     def current(self) -> list[Mark]:
         """Returns the marks of the answers so far, and of the client's last message."""
-        message = object_at(next(reversed(self._run.messages()), None))
+        self._read_answers()
+        return [*self._marks, *bookkeeping.marks_of_message(self._message)]
+
+    def arguments(self) -> list[str]:
+        """Returns the texts in the tool calls of the answers so far."""
+        self._read_answers()
+        return [text for call in self._calls for text in call.texts]
+
+    @property
+    def _message(self) -> Json:
+        return object_at(next(reversed(self._run.messages()), None))
+
+    def _read_answers(self) -> None:
         for read in [*self._unread]:
             if (reply := read()) is not None:
                 self._unread.remove(read)
                 self.has_ended_loop = not reply.has_calls
-                self._marks += bookkeeping.marks_of_reply(reply, str(message.get("parts")))
-        return [*self._marks, *bookkeeping.marks_of_message(message)]
+                self._marks += bookkeeping.marks_of_reply(reply, str(self._message.get("parts")))
+                self._calls += reply.calls
 
 
 class Bookkeeping:

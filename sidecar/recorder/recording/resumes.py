@@ -258,6 +258,7 @@ class RunResume:
         self._env, self._resumes, self._journal, self._history = env, resumes, journal, history
         self._run, self._loading = journal.run, asyncio.Lock()
         self.checkpoints, self.marks = CheckpointWriter(), RunMarks(journal.run)
+        self._run.conversation.arguments = self.marks.arguments
         self._requests: RunRequests | None = None
         self._rehearsed: list[int] = []
         self._starts_over = False

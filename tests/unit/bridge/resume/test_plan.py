@@ -534,3 +534,45 @@ def test_an_earlier_turns_late_traces_are_bookkeeping_only_before_the_loop(table
         save()
     journal.loop(called("add"), work={} if is_early else {0: save})
     assert (steps[0] in journal.plan([MESSAGES]).dropped) == is_dropped
+
+
+AUDIT = "/home/.app/audit.jsonl"
+OUTER_TOOLS = {
+    "MCP": (called("shop__place-order"), {"kind": "mcp", "label": "POST shop#place_order"}),
+    "command": (called("bash", command="curl  -d tea shop"), {"kind": "command", "label": "RUN curl -d tea shop"}),
+}
+
+
+def review_with_own_places(journal):
+    loops, work = journal.read()
+    return work.plan(loops, work.books(loops, (), {}), (), is_checked=True).review
+
+
+@pytest.mark.parametrize(("answer", "step"), OUTER_TOOLS.values(), ids=OUTER_TOOLS)
+@pytest.mark.parametrize(("path", "is_books"), [(AUDIT, True), ("/app/ledger", False)])
+def test_a_hidden_file_beside_a_tool_without_code_in_the_agent_is_bookkeeping(answer, step, path, is_books):
+    journal = Journal()
+    journal.loop(answer, work={0: lambda: (journal.use(path, "appended to"), journal.step(**step))})
+    assert (review_with_own_places(journal) is None) == is_books
+
+
+@pytest.mark.parametrize(
+    ("answer", "step"),
+    [
+        (called("order", item="tea"), {"kind": "command", "label": "RUN curl -d tea shop"}),
+        (called("checkout"), {"kind": "mcp", "label": "POST shop#place_order"}),
+        (called("place_order"), {"kind": "http", "label": "POST shop/place_order"}),
+        (called("place_order", "remember"), {"kind": "mcp", "label": "POST shop#place_order"}),
+    ],
+)
+def test_a_hidden_file_that_a_function_may_have_written_needs_a_review(answer, step):
+    journal = Journal()
+    journal.loop(answer, work={0: lambda: (journal.use(AUDIT, "appended to"), journal.step(**step))})
+    assert review_with_own_places(journal)["places"] == [AUDIT]
+
+
+def test_a_hidden_file_is_no_bookkeeping_if_a_function_has_written_it_too():
+    journal, (answer, step) = Journal(), OUTER_TOOLS["MCP"]
+    work = {0: lambda: (journal.use(AUDIT, "appended to"), journal.step(**step))}
+    journal.loop(answer, called("remember"), work=work | {1: lambda: journal.use(AUDIT, "appended to")})
+    assert review_with_own_places(journal)["cause"] == "cut"
