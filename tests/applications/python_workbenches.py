@@ -1,3 +1,56 @@
 """Assistants and workbenches in Python, each with the configuration that its manual asks of a user."""
 
-ALL = ()
+from tests.applications.application import BEARER, TOKEN, Application, Launch, shell, write_json
+
+
+class MsAgent(Application):
+    """ModelScope's agent for research and coding. Each task gets a new agent, without the earlier turns."""
+
+    name = "ms_agent"
+    package = "ms-agent"
+    protocol = "0.3"
+
+    def configure(self, programs, directory, world):
+        model = {
+            "service": "openai",
+            "model": "gpt-4o",
+            "openai_api_key": "fake",
+            "openai_base_url": f"{world.provider.url}/v1",
+        }
+        agent = {
+            "llm": model,
+            "prompt": {"system": "You process orders."},
+            "tools": {"shop": {"type": "streamable_http", "url": f"{world.shop.url}/mcp"}},
+        }
+        write_json(directory / "project" / "agent.yaml", agent)
+        address = ["--host", "127.0.0.1", "--port", "{port}"]
+        return Launch([programs / "ms-agent", "a2a", "--config", "agent.yaml", *address], {})
+
+
+class DataAgent(Application):
+    """DataGallery's agent for data analysis. Keeps each session's messages and trajectory in files."""
+
+    name = "dataagent"
+    package = "datagallery-dataagent"
+    tool = shell("bash")
+    rpc = "/a2a/jsonrpc"
+    headers = BEARER
+
+    def configure(self, programs, directory, world):
+        model = {"model": "gpt-4o", "base_url": f"{world.provider.url}/v1", "api_key": "fake"}
+        agent = {
+            "AGENT_CONFIG": {
+                "name": "clerk",
+                "version": "1.0",
+                "description": "Processes orders.",
+                "backend": "langgraph",
+                "type": "react",
+            },
+            "MODEL": {"chat_model": {"provider": "openai", "model_type": "chat", "params": model}},
+        }
+        write_json(directory / "project" / "clerk.yaml", agent)
+        command = [programs / "python", "-m", "dataagent", "serve-a2a", "--config", "clerk.yaml"]
+        return Launch([*command, "--host", "127.0.0.1", "--port", "{port}", "--auth-token", TOKEN], {})
+
+
+ALL = (MsAgent, DataAgent)
