@@ -25,9 +25,10 @@ POINTS = ("model1", "tool1", "model2", "tool2", "model3")
 MAX_ATTEMPTS = 3
 
 ORDER = re.compile(
-    r'^(?:\[.*\] |<\w+>|\{.*"content": ")?(?:My name is \w+\. )?Please process order ([A-Z]\d)', re.MULTILINE
+    r'^(?:\[.*\] |Task: |<\w+>|\{.*"content": ")?(?:My name is \w+\. )?Please process order ([A-Z]\d)',
+    re.MULTILINE,
 )
-"""A customer's prompt, perhaps after a timestamp, in a tag or in a JSON envelope.
+"""A customer's prompt, perhaps after a timestamp or ``Task:``, in a tag or in a JSON envelope.
 
 A side call only quotes it, after a label such as ``User:``.
 """
