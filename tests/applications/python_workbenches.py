@@ -53,4 +53,30 @@ class DataAgent(Application):
         return Launch([*command, "--host", "127.0.0.1", "--port", "{port}", "--auth-token", TOKEN], {})
 
 
-ALL = (MsAgent, DataAgent)
+class Chimera(Application):
+    """An assistant that checks each attempt. A task does not get the earlier turns.
+
+    It never closes a stream, so its client does not ask for one.
+    """
+
+    name = "chimera"
+    package = "chimera-agent"
+    tool = shell("run_shell")
+    card = "/.well-known/agent.json"
+    rpc = "/a2a"
+    protocol = "0.3"
+    streams = False
+    headers = BEARER
+
+    def configure(self, programs, directory, world):
+        env = {
+            "CHIMERA_DEFAULT_MODEL": "openai/gpt-4o",
+            "CHIMERA_API_BASE": f"{world.provider.url}/v1",
+            "CHIMERA_SERVER_TOKEN": TOKEN,
+            "CHIMERA_HOST_EXEC": "allow",  # or it refuses commands without a terminal
+            "OPENAI_API_KEY": "fake",
+        }
+        return Launch([programs / "chimera", "serve", "--a2a", "--port", "{port}"], env)
+
+
+ALL = (MsAgent, DataAgent, Chimera)
