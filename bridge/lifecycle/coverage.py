@@ -104,7 +104,7 @@ class Coverage:
         phase = body.get("phase")
         self._note_step(phase, body)
         if phase == CallPhase.INTENT:
-            self._note_gap(holds=self.is_unconfirmed)
+            self._note_gap(holds=self.is_unconfirmed and "origin" not in body)  # that may be another task's
             if body.get("kind") in (StepKind.MCP, StepKind.STDIO):
                 self._tools[body["call"]] = body["label"]
         elif phase in (CallPhase.ANSWER, CallPhase.FAILED):

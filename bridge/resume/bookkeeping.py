@@ -1,8 +1,9 @@
 """Tells an application's *bookkeeping*, which it writes about the conversation or itself, from its effects.
 
 A resume lets bookkeeping happen again, as a client's retry does. So it takes evidence: a *place*, which is a file,
-a table or a key, receives a model's answer, a tool call with its id, or the client's whole message. A lock and a
-pid file count too. The id of a task or a call is no evidence, and nor is the message's text: an order may have it.
+a table or a key, receives a model's answer, a tool call with its id, the client's whole message or the A2A Task. A
+lock and a pid file count too. The id of a task or a call is no evidence, and nor is the message's text: an order
+may have it.
 
 A ``books`` entry names such ``places``. It also says which other written files are ``present`` or ``gone``. With
 ``background``, code that may work for any task has written to those places, unrecorded. ``own_writes`` are the
@@ -14,6 +15,7 @@ that it ``inserts`` into, its ``counters``, and ``is_books`` if all are known to
 from __future__ import annotations
 
 import re
+from base64 import b64decode
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
@@ -37,6 +39,7 @@ SETTLED: Final = "settled"
 _OF_LOCKS: Final = re.compile(r"[#_](?:lock|lease|heartbeat)s?\Z")
 _TEMPORARY: Final = re.compile(r"\A\.?tmp\w*\Z|\.te?mp\b")
 _HIDDEN: Final = re.compile(r"(?:/[^/]+)*?/\.(?:local/[^/]+/|config/|cache/)?[^/]+(?=/)")
+_BASE64: Final = re.compile(r"[A-Za-z0-9+/]{40,}")
 _WORD_BREAK: Final = re.compile(r"[\W_]")
 _DATABASE_CLIENT: Final = re.compile(
     r"(?i)sql|postgres|pg8000|mongo|^motor$|maria|tedious|oracle|cassandra|neo4j|memcache|redis|valkey|db$"
@@ -66,6 +69,12 @@ def marks_of_message(message: Json) -> list[Mark]:
     return [[name, text, "parts"], *as_item] if len(name) >= _ID_MIN else as_item
 
 
+def marks_of_task(context: str) -> list[Mark]:
+    """Returns the evidence of an A2A Task in a conversation, as JSON of either version."""
+    forms = ('"kind":"task"', '"kind": "task"', '"state":"TASK_STATE_', '"state": "TASK_STATE_')
+    return [[context, form] for form in forms] if len(context) >= _ID_MIN else []
+
+
 def _plain_part(text: str) -> str:
     return max(_PLAIN.findall(text), key=len, default="").strip()[:_TEXT_MAX]
 
@@ -73,6 +82,16 @@ def _plain_part(text: str) -> str:
 def has_mark(text: str, marks: Iterable[Mark]) -> bool:
     """Returns whether a write has any evidence."""
     return any(all(part in text for part in mark) for mark in marks)
+
+
+def readable(text: str) -> str:
+    """Returns a database's value without the escapes of nested JSON, and with the content of its binary parts.
+
+    A hook sends those in base64. A sample may begin anywhere in one, so each alignment is decoded.
+    """
+    runs = (run[shift:] for run in _BASE64.findall(text) for shift in range(4))
+    decoded = (b64decode(run[: len(run) // 4 * 4]).decode("latin-1") for run in runs)
+    return " ".join([text, *decoded]).replace("\\", "")
 
 
 def is_database_client(packages: Iterable[str]) -> bool:
@@ -143,9 +162,11 @@ def carries_out(kind: str, label: str, call: ToolCall) -> bool:
     return bool(tool) and _WORD_BREAK.sub("", call.name).lower().endswith(_WORD_BREAK.sub("", tool).lower())
 
 
-def is_hidden(place: str) -> bool:
-    """Returns whether a file, or the SQLite file of a table, is in or below a hidden directory."""
-    return bool(_HIDDEN.match(database_of(place) or place))
+def is_private(place: str, places: Collection[str]) -> bool:
+    """Returns whether a file or a table is in or below a hidden directory, or in a database with bookkeeping."""
+    target = place.rpartition("#")[0]
+    is_beside = bool(database_of(target)) and any(other.startswith(f"{target}#") for other in places)
+    return is_beside or bool(_HIDDEN.match(database_of(place) or place))
 
 
 def set_up_by(directory: str, uses: Iterable[tuple[str, str]]) -> Json:

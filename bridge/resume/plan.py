@@ -303,14 +303,16 @@ class TaskWork:
         for call, step in self._steps.items():
             if step.inserts:
                 (by_tools if _around(call, tools) else by_others).update(step.inserts)
-        repaired = bookkeeping.repaired(by_tools, by_others, own_writes)
-        return self.places.union(known, repaired, self._beside_outer_tools(tools))
+        places = self.places.union(known, bookkeeping.repaired(by_tools, by_others, own_writes))
+        return places | {
+            place for place in self._beside_outer_tools(tools) if bookkeeping.is_private(place, places)
+        }
 
     def _beside_outer_tools(self, tools: Sequence[_Round]) -> set[str]:
-        """Returns the hidden places that the agent has written to while only MCP tools and commands were called.
+        """Returns the places that the agent has written to while only MCP tools and commands were called.
 
-        Such a tool has no code in the agent, so the write is the application's own, as an audit trail is. A place
-        is left out if another tool may have written to it, or if a write to it can be replayed.
+        Such a tool has no code in the agent, so the write is not the tool's. A place is left out if another tool
+        may have written to it, or if a write to it can be replayed.
         """
         outer = {
             call.name
@@ -329,7 +331,7 @@ class TaskWork:
         for position, place in writes:
             for span in _around(position, tools):
                 (found if span.tools and span.tools <= outer else doubted).add(place)
-        return set(filter(bookkeeping.is_hidden, found - doubted))
+        return found - doubted
 
     def bookkeeping_steps(self, places: Collection[str]) -> list[int]:
         """Returns the steps that have written only to some places.

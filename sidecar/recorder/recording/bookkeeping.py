@@ -16,7 +16,7 @@ from bridge.admission import FILE_VERBS
 from bridge.calls.stored.ledger import CallPhase
 from bridge.jsontext import object_at
 from bridge.resume import bookkeeping
-from bridge.resume.bookkeeping import Mark
+from bridge.resume.bookkeeping import Mark, has_mark, readable
 from bridge.resume.transcript import Reply, ToolCall
 from bridge.step_kinds import database_of
 from sidecar.base.errors import StoreError
@@ -67,9 +67,10 @@ class RunMarks:
         self._unread.append(read)
 
     def current(self) -> list[Mark]:
-        """Returns the marks of the answers so far, and of the client's last message."""
+        """Returns the marks of the answers so far, of the client's last message and of the Task."""
         self._read_answers()
-        return [*self._marks, *bookkeeping.marks_of_message(self._message)]
+        of_task = bookkeeping.marks_of_task(self._run.conversation.context())
+        return [*self._marks, *bookkeeping.marks_of_message(self._message), *of_task]
 
     def arguments(self) -> list[str]:
         """Returns the texts in the tool calls of the answers so far."""
@@ -132,7 +133,7 @@ class Bookkeeping:
         found |= {place for journal, _ in runs if journal.ledger for place in journal.ledger.books & writes.keys()}
         if unknown := writes.keys() - found:
             marks = [*bookkeeping.LEASE_MARKS, *(mark for _, run_marks in runs for mark in run_marks.current())]
-            shown = {place for place in unknown if is_evident or bookkeeping.has_mark(writes[place], marks)}
+            shown = {place for place in unknown if is_evident or has_mark(readable(writes[place]), marks)}
             if shown:
                 self._digests |= dict.fromkeys(map(digest, shown))
                 spawn(self._learn(shown))
@@ -163,7 +164,7 @@ class Bookkeeping:
         """Returns the files that are bookkeeping, and those that exist. It reads those changed since a time."""
         places = await self.known(paths)
         found = await self._env.agent_side.ask_or({}, holding, [*{*paths} - places], marks, since)
-        await self._learn(shown := {path for path, has_mark in found.items() if has_mark})
+        await self._learn(shown := {path for path, is_marked in found.items() if is_marked})
         return places | shown, {*found}
 
 

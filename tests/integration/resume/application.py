@@ -64,7 +64,8 @@ def save(context, items, calls=()):
             with (folders.get(context, DATA) / f"{context}.jsonl").open("a") as file:
                 print(json.dumps(item), file=file)
         elif "sqlite" in TRAITS:
-            row = str(uuid.uuid4()), context, json.dumps(item), json.dumps(calls)
+            stored = json.dumps(item) + " " * 50_000 * ("long rows" in TRAITS)
+            row = str(uuid.uuid4()), context, stored, json.dumps(calls)
             unsaved.append(row) if "saver" in TRAITS else sql("INSERT INTO messages VALUES (?, ?, ?, ?)", *row)
     if "checkpoints" in TRAITS:
         sql("INSERT INTO checkpoints VALUES (?, ?, ?)", time.time_ns(), context, json.dumps(histories[context]))

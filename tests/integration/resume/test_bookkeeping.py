@@ -36,6 +36,13 @@ async def test_an_interrupted_result_from_start_up_code_never_reaches_the_model(
     assert (shop.payments, len(shop.calls)) == (["5!", "tea", "6"], 7)
 
 
+async def test_a_history_of_long_rows_is_bookkeeping(shop):
+    await shop.begin("sqlite", "interrupts", "long rows")
+    task = await shop.kill_in_tool("do pay:4 pay:5!")
+    assert said(await shop.answer(task)) == "Turn 1 is done: pay 4, pay 5!"
+    assert ((await shop.handoff(task)).calls.resumed, shop.payments) == (True, ["4", "5!"])
+
+
 @pytest.mark.parametrize("traits", [(), ("job by message",), ("order first",)], ids=str)
 async def test_a_job_that_start_up_code_has_failed_gets_a_new_row(shop, traits):
     await shop.begin("jobs", "fails jobs", "credits", *traits)

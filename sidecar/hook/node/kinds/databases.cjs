@@ -10,6 +10,7 @@ const { beforeUse } = require('../core/reports.cjs');
 
 const ROWS_BYTES_MAX = 4 << 20;
 const BATCH_BYTES_MAX = 1 << 20;
+const SAMPLE_CHARS = 8000;
 const [SHOWN_MAX, PARSED_MAX, PARSED_BYTES_MAX] = [2000, 2048, 4096];
 const TIME = /\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d{3})?( ?[+-]\d\d:\d\d)?/g;
 const WRITES = ['write', 'script', 'stream in'];
@@ -97,6 +98,8 @@ const keyOf = (text) => require('node:crypto').createHash('sha256').update(text)
 /** The sidecar takes no half of a surrogate pair, which `slice` may leave of an emoji. */
 const wellFormed = (_, value) => (typeof value === 'string' ? Buffer.from(value).toString() : value);
 const valueOf = (text) => (text.length <= SHOWN_MAX ? JSON.parse(text, wellFormed) : keyOf(text));
+/** Returns both ends of a text of which `valueOf` has only the key. They may show it to be bookkeeping. */
+const sampleOf = (text) => (text.length <= SHOWN_MAX ? '' : wellFormed('', `${text.slice(0, SAMPLE_CHARS)} ${text.slice(SAMPLE_CHARS).slice(-SAMPLE_CHARS)}`));
 const isQuery = ({ statement, result }) => statement.is_query && result.startsWith('{"result"');
 const rowOf = (entry) => [entry.key, entry.result, ...(isQuery(entry) ? ['query'] : [])];
 const idsOf = (entries) => [...new Set(entries.flatMap((each) => each.ids))];
@@ -171,6 +174,7 @@ class Share {
       mode, id: this.#id, xid: '', ...identifier, statements: entries.map(shownOf), replayed_keys: this.replayedKeys,
       rows: mode === 'live' && this.isWhole ? entries.map(rowOf) : null, ids: idsOf(entries),
       values: entries.map((each) => valueOf(each.text)),
+      samples: entries.map((each) => sampleOf(each.text)),
       verbs: VERBS.filter((verb) => entries.some((each) => each.statement.words?.includes(verb))),
       tables: [...new Set(entries.flatMap((each) => each.statement.tables))].sort(),
       summary: (entries.find((each) => each.statement.kind !== 'read') ?? entries[0]).statement.shown,

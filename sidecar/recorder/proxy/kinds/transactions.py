@@ -33,6 +33,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
+from itertools import zip_longest
 from math import inf
 from pathlib import Path
 from uuid import uuid4
@@ -461,7 +462,7 @@ class _Commit(LocalPerformer):
     ``DHP-Fresh``, and a write's fields of ``Transaction``. Its ``mode`` is ``live`` if the
     statements have run, ``replayed`` if they got recorded rows, and ``direct`` if they run only after ``go``.
     ``sharers`` has the tokens of all runs that have written in the transaction. ``replayed_keys`` are from the
-    answer to ``end``.
+    answer to ``end``. ``samples`` has the ends of each value that is so long that ``values`` has its digest.
 
     Args:
         go: lets the hook commit, with the members of ``Bursts.join``. Returns its report, or None after a hang-up.
@@ -494,7 +495,8 @@ class _Commit(LocalPerformer):
         written = asked["target"], asked.get("tables", ()), asked["statements"]
         members |= {"counters": added} if (added := counters(writes_of(*written, asked["statements"]))) else {}
         request = self.request(call, asked["token"], transaction.body_of(asked), self._hung_up)
-        writes = {} if only_counts(asked["statements"]) else writes_of(*written, asked["values"])
+        texts = [sample or value for sample, value in zip_longest(asked.get("samples", ()), asked["values"])]
+        writes = {} if only_counts(asked["statements"]) else writes_of(*written, texts)
         return request._replace(members=members, sharers=asked.get("sharers", ())), writes
 
     def _judged(self, request: StepRequest, judged: Json) -> StepRequest:

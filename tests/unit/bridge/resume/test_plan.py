@@ -1,6 +1,8 @@
 """Replay, else resume, else review."""
 
 import json
+import pickle
+from base64 import b64encode
 
 import pytest
 
@@ -576,3 +578,24 @@ def test_a_hidden_file_is_no_bookkeeping_if_a_function_has_written_it_too():
     work = {0: lambda: (journal.use(AUDIT, "appended to"), journal.step(**step))}
     journal.loop(answer, called("remember"), work=work | {1: lambda: journal.use(AUDIT, "appended to")})
     assert review_with_own_places(journal)["cause"] == "cut"
+
+
+@pytest.mark.parametrize(("table", "is_books"), [("sql:/app.db#usage", True), ("sql:/shop.db#orders", False)])
+def test_a_background_write_beside_such_a_tool_is_bookkeeping_in_the_applications_database(table, is_books):
+    journal, (answer, step) = Journal(), OUTER_TOOLS["MCP"]
+    journal.loop(answer, work={0: lambda: (write(journal, table, origin="any"), journal.step(**step))})
+    write(journal, ORDERS)
+    loops, work = journal.read()
+    assert work.books(loops, [MESSAGES], {}) == {MESSAGES, *[table] * is_books}
+
+
+@pytest.mark.parametrize("start", range(4))
+def test_evidence_is_found_in_binary_values_and_nested_json(start):
+    marks = bookkeeping.marks_of_reply(Reply("Your order of tea is on its way."), "")
+    blob = b64encode(pickle.dumps(["x" * 40, "Your order of tea is on its way.", "x" * 40])).decode()
+    assert bookkeeping.has_mark(bookkeeping.readable(blob[start:]), marks)
+    task = json.dumps({"data": json.dumps({"kind": "task", "contextId": "context-1"})})
+    found = [
+        bookkeeping.has_mark(bookkeeping.readable(task), bookkeeping.marks_of_task(f"context-{n}")) for n in "12"
+    ]
+    assert found == [True, False]

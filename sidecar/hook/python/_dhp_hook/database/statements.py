@@ -24,6 +24,7 @@ _TIME = re.compile(r"\.(?<=(\d{4}-\d\d-\d\d) (\d\d:\d\d:\d\d)\.)(\d{6})")
 """It begins at the point, because a search for one character is fast."""
 _VALUES = json.JSONDecoder(parse_int="#{}".format, parse_float="#{}".format, parse_constant="#{}".format)
 """The sidecar's JSON has no room for every number."""
+_SAMPLE_CHARS = 8000
 _VERBS = frozenset(("alter", "create", "drop", "truncate"))
 
 
@@ -34,6 +35,11 @@ def key_of(text: str) -> str:
 
 def _value_of(text: str) -> Any:
     return _VALUES.raw_decode(text)[0] if len(text) <= SHOWN_MAX else key_of(text)
+
+
+def _sample_of(text: str) -> str:
+    """Returns both ends of a text of which ``_value_of`` has only the key. They may show it to be bookkeeping."""
+    return "" if len(text) <= SHOWN_MAX else f"{text[:_SAMPLE_CHARS]} {text[_SAMPLE_CHARS:][-_SAMPLE_CHARS:]}"
 
 
 class Entry:
@@ -148,6 +154,7 @@ class Share:
             "commit", mode=mode, id=self._id, xid="", statements=shown, replayed_keys=self.replayed_keys,
             rows=self._rows(entries) if mode == "live" and self.is_whole else None,
             values=[_value_of(each.text) for each in entries],
+            samples=[_sample_of(each.text) for each in entries],
             tables=sorted({name for each in entries for name in each.statement.tables}),
             verbs=sorted({verb for each in entries for verb in _VERBS & each.statement.words}),
             summary=first.statement.shown, fresh=fresh.header(self.run, "", text.encode()),
