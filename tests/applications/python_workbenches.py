@@ -1,6 +1,9 @@
 """Assistants and workbenches in Python, each with the configuration that its manual asks of a user."""
 
+import subprocess
+
 from tests.applications.application import BEARER, TOKEN, Application, Launch, shell, write_json
+from tests.frameworks.catalog import NO_TELEMETRY
 
 
 class MsAgent(Application):
@@ -79,4 +82,23 @@ class Chimera(Application):
         return Launch([programs / "chimera", "serve", "--a2a", "--port", "{port}"], env)
 
 
-ALL = (MsAgent, DataAgent, Chimera)
+class SuperQode(Application):
+    """A coding agent. Keeps its tasks, sessions, runs and events in SQLite.
+
+    Two first messages race to create the table for tasks, and one fails, so the table is created beforehand.
+    """
+
+    name = package = "superqode"
+    tool = shell("bash")
+    headers = BEARER
+
+    def configure(self, programs, directory, world):
+        subprocess.run(
+            [programs / "python", "create_tables.py"], cwd=directory / "project", env=NO_TELEMETRY, check=True
+        )
+        env = {"OPENAI_API_BASE": f"{world.provider.url}/v1", "OPENAI_API_KEY": "fake"}
+        command = [programs / "superqode", "serve", "a2a", "--model", "gpt-4o"]
+        return Launch([*command, "--port", "{port}", "--token", TOKEN], env)
+
+
+ALL = (MsAgent, DataAgent, Chimera, SuperQode)
