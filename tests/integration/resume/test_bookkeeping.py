@@ -40,7 +40,8 @@ async def test_a_history_of_long_rows_is_bookkeeping(shop):
     await shop.begin("sqlite", "interrupts", "long rows")
     task = await shop.kill_in_tool("do pay:4 pay:5!")
     assert said(await shop.answer(task)) == "Turn 1 is done: pay 4, pay 5!"
-    assert ((await shop.handoff(task)).calls.resumed, shop.payments) == (True, ["4", "5!"])
+    assert (await shop.handoff(task)).calls.resumed
+    assert shop.payments == ["4", "5!"]
 
 
 @pytest.mark.parametrize("traits", [(), ("job by message",), ("order first",)], ids=str)
