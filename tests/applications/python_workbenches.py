@@ -101,4 +101,49 @@ class SuperQode(Application):
         return Launch([*command, "--port", "{port}", "--token", TOKEN], env)
 
 
-ALL = (MsAgent, DataAgent, Chimera, SuperQode)
+class QdEvolve(Application):
+    """An assistant that can add to its own tools. It keeps one history for all conversations, in memory.
+
+    A stream often ends 30 seconds after its turn, so its client does not ask for one.
+    """
+
+    name = "qd_evolve"
+    package = "qd-evolve"
+    python = "3.13"
+    tool = shell("run_shell")
+    card = "/.well-known/agent.json"
+    protocol = "0.3"
+    streams = False
+    at_once = 1
+
+    def configure(self, programs, directory, world):
+        project = directory / "project"
+        own = {**NO_TELEMETRY, "HOME": directory / "home"}
+        subprocess.run([programs / "qd-evolve", "init"], cwd=project, env=own, capture_output=True, check=True)
+        for server in (project / "tools" / "mcp").glob("*.json"):  # these examples need the internet
+            server.unlink()
+        provider = {
+            "name": "openai",
+            "api_key": "fake",
+            "base_url": f"{world.provider.url}/v1",
+            "models": [{"name": "gpt-4o", "context_window": 128000, "max_tokens": 4096}],
+        }
+        clerk = {
+            "name": "clerk",
+            "server": {"host": "127.0.0.1", "port": "PORT"},
+            "toolbox": {"tools": {"run_shell": "preload"}},
+        }
+        settings = {
+            "default_provider": "openai",
+            "default_model": "gpt-4o",
+            "providers": [provider],
+            "agents_config": {"agents": [clerk, {"name": "owner", "provider": "human"}]},  # A2A needs two agents
+        }
+        write_json(project / "template.json", settings)
+        script = 'sed s/PORT/{port}/ template.json > config.json && exec "$@"'  # only the file can set the port
+        return Launch(
+            ["sh", "-c", script, "sh", programs / "qd-evolve", "a2a-http", "serve", "--agent", "clerk"], {}
+        )
+
+
+ALL = (MsAgent, DataAgent, Chimera, SuperQode, QdEvolve)
