@@ -42,7 +42,7 @@
     │   └── WorkspaceTooLarge  workspace_too_large  the agent's files exceed a size limit
     ├── FilesInDoubt           files_in_doubt       a run must not go on with the files as they are
     ├── AgentExited            agent_exited         the command of ``run --`` cannot start the agent
-    ├── AgentError             agent                a call to the agent failed (see ports.RunEnd for streams)
+    ├── AgentError             agent                a call to the agent failed
     │   ├── AgentUnavailable   agent_unavailable    it refuses connections
     │   ├── AgentRefuses       agent_refuses        it rejects the credentials
     │   ├── AgentBusy          agent_busy           it asks for a retry later

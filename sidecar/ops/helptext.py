@@ -110,7 +110,7 @@ WAITING = {
             ),
             "accept": ("complete a task with the output that it has (unread_result, unproven_end)", ""),
             "resolve": (
-                "continue a task: a new run starts from its last checkpoint",
+                "answer a review, so that the task continues in a new run",
                 """\
 review show asks a question, says what to check, and prints this command for yes and for no. Whatever the
 question, an effect marked --done is not sent, and one marked --not-done is.

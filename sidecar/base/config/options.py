@@ -438,4 +438,5 @@ def _metavar(row: Option) -> str:
         return "|".join(get_args(row.type))
     if row.name.endswith("_file"):
         return "FILE"
-    return {"config": "FILE.toml", "host": "HOST"}.get(row.name, _METAVARS.get(row.shape, "NAME"))
+    special = {"config": "FILE.toml", "host": "HOST", "attach": "DIR", "workspace.directory": "DIR"}
+    return special.get(row.name, _METAVARS.get(row.shape, "NAME"))

@@ -94,7 +94,7 @@ class ReviewMonitor:
 
         return [
             Gauge("reviews_open", "tasks in this sidecar's store that wait for an operator", count),
-            Gauge("reviews_oldest_age_seconds", "how long the oldest of them has waited", age_s),
+            Gauge("reviews_oldest_age_seconds", "how long the oldest open review has waited", age_s),
         ]
 
     async def run_forever(self) -> None:

@@ -43,7 +43,7 @@ examples:
 
 exit codes: 0 all guarantees held, 1 one was violated, 2 usage error, 3 the store cannot be opened
 
-docs/reference/guarantees.md describes each kind and lists the project's tests for it."""
+docs/reference/guarantees.md describes each kind."""
 
 _COLOURS: Final = {"passed": "32", "failed": "31;1", "not here": "33"}
 
