@@ -16,7 +16,7 @@ agent = Agent(
     system_prompt="You process orders.",
     conf=AgentConfig(
         llm_provider="openai",
-        llm_model_name="gpt-4o",
+        llm_model_name="qwen",  # it has this tokenizer, and would download that of another model
         llm_base_url=os.environ["OPENAI_BASE_URL"],
         llm_api_key=os.environ["OPENAI_API_KEY"],
     ),
