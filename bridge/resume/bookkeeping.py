@@ -162,11 +162,15 @@ def carries_out(kind: str, label: str, call: ToolCall) -> bool:
     return bool(tool) and _WORD_BREAK.sub("", call.name).lower().endswith(_WORD_BREAK.sub("", tool).lower())
 
 
-def is_private(place: str, places: Collection[str]) -> bool:
-    """Returns whether a file or a table is in or below a hidden directory, or in a database with bookkeeping."""
+def is_hidden(place: str) -> bool:
+    """Returns whether a file, or the SQLite file of a table, is in or below a hidden directory."""
+    return bool(_HIDDEN.match(database_of(place) or place))
+
+
+def shares_database(place: str, places: Iterable[str]) -> bool:
+    """Returns whether a place is a table in the same database as one of some others."""
     target = place.rpartition("#")[0]
-    is_beside = bool(database_of(target)) and any(other.startswith(f"{target}#") for other in places)
-    return is_beside or bool(_HIDDEN.match(database_of(place) or place))
+    return bool(database_of(target)) and any(other.startswith(f"{target}#") for other in places)
 
 
 def set_up_by(directory: str, uses: Iterable[tuple[str, str]]) -> Json:

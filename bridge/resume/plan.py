@@ -303,17 +303,16 @@ class TaskWork:
         for call, step in self._steps.items():
             if step.inserts:
                 (by_tools if _around(call, tools) else by_others).update(step.inserts)
-        places = self.places.union(known, bookkeeping.repaired(by_tools, by_others, own_writes))
+        blamed = (place for call, step in self._steps.items() if call in self._blamed for place in step.places)
+        places = self.places.union(known, blamed, bookkeeping.repaired(by_tools, by_others, own_writes))
         return places | {
-            place for place in self._beside_outer_tools(tools) if bookkeeping.is_private(place, places)
+            place
+            for place in self._beside_outer_tools(tools)
+            if bookkeeping.is_hidden(place) or bookkeeping.shares_database(place, places)
         }
 
-    def _beside_outer_tools(self, tools: Sequence[_Round]) -> set[str]:
-        """Returns the places that the agent has written to while only MCP tools and commands were called.
-
-        Such a tool has no code in the agent, so the write is not the tool's. A place is left out if another tool
-        may have written to it, or if a write to it can be replayed.
-        """
+    def _with_functions(self, tools: Sequence[_Round]) -> list[_Round]:
+        """Returns those of some rounds whose tools have code in the agent. An MCP tool or a command has none."""
         outer = {
             call.name
             for position, number in self._asked
@@ -321,17 +320,45 @@ class TaskWork:
             for call in (span.call.reply.calls if span.call.reply else ())
             if bookkeeping.carries_out(self._steps[number].kind, self._steps[number].label, call)
         }
+        return [span for span in tools if not (span.tools and span.tools <= outer)]
+
+    def _beside_outer_tools(self, tools: Sequence[_Round]) -> set[str]:
+        """Returns the places that were written in rounds, by no tool, and have no write that can be replayed."""
+        functions = self._with_functions(tools)
         writes = [(at, name) for at, (verb, name) in self._uses if verb in FILE_VERBS]
         writes += [(at, table) for at, tables in self._tables_at.items() for table in tables]
         writes += [(call, place) for call, step in self._steps.items() for place in step.places]
-        found, doubted = (
-            set[str](),
-            {place for step in self._steps.values() if not step.origin for place in step.places},
-        )
-        for position, place in writes:
-            for span in _around(position, tools):
-                (found if span.tools and span.tools <= outer else doubted).add(place)
-        return found - doubted
+        in_rounds = {place for at, place in writes if _around(at, tools)}
+        by_functions = {place for at, place in writes if _around(at, functions)}
+        replayed = {place for step in self._steps.values() if not step.origin for place in step.places}
+        return in_rounds - by_functions - replayed
+
+    def private_writes(self, task: TaskLoops, places: Collection[str]) -> list[int]:
+        """Returns the steps that become bookkeeping if a re-run does not make them again.
+
+        They write to further tables of a hidden database that has bookkeeping. No tool has written to those, and
+        nothing has added to a number in them.
+        """
+        functions = self._with_functions([span for span in self._rounds(task) if span.orders_work])
+        steps = {call: step for call, step in self._steps.items() if step.places and not step.is_within(places)}
+        work = (step for call, step in steps.items() if step.counters or _around(call, functions))
+        excluded = {place for step in work for place in step.places}
+
+        def is_private(place: str) -> bool:
+            is_own = bookkeeping.is_hidden(place) and bookkeeping.shares_database(place, places)
+            return place in places or (is_own and place not in excluded)
+
+        return [call for call, step in steps.items() if all(map(is_private, step.places))]
+
+    def is_set_up(self, written: Collection[str]) -> bool:
+        """Returns whether a write, which a resumed run makes before its loop, only prepares the new process.
+
+        Its tables are in a database with bookkeeping, and the task has had no effect on them: it repeats nothing.
+        """
+        effects = (place for step in self._steps.values() if step.is_effect for place in step.places)
+        affected = {*effects, *chain(*self._own_writes.values())}
+        is_beside = all(bookkeeping.shares_database(place, self.places) for place in written)
+        return bool(written) and is_beside and affected.isdisjoint(written)
 
     def bookkeeping_steps(self, places: Collection[str]) -> list[int]:
         """Returns the steps that have written only to some places.

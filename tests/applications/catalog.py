@@ -7,7 +7,6 @@ from urllib.parse import quote
 
 from tests.applications import (
     node_applications,
-    node_servers,
     python_assistants,
     python_platforms,
     python_servers,
@@ -267,7 +266,7 @@ APPLICATIONS = {
     for application in (
         Agentlings, Gptme, LangGraphDev, Bindu, BinduAsync, Nemo, AgentCrew, FastAgent, PocketPaw, OpenClaw,
         Langflow, *node_applications.ALL, *python_assistants.ALL, *python_platforms.ALL,
-        *node_servers.ALL, *python_servers.ALL, *python_workbenches.ALL,
+        *python_servers.ALL, *python_workbenches.ALL,
     )
 }  # fmt: skip
 QUICK = ("agentlings", "langgraph_dev")

@@ -284,7 +284,9 @@ class StepDrivers:
         await self.resumes.books.load()
         members = self.resumes.books.judge(writes, marks, is_evident=is_evident) if drivers else {}
         is_resumed = len(runs) == 1 and all(driver.history.resumes for driver in drivers.values())
-        return members, "is_books" in members and is_resumed
+        if not (is_resumed and members):
+            return members, False
+        return members, "is_books" in members or await drivers[runs[0]].resume.is_set_up(writes.keys())
 
     async def note_own_write(self, runs: Sequence[Run], place: str, sample: str) -> None:
         """Journals for some runs that code without a run writes to a table; for bookkeeping, once in a round."""

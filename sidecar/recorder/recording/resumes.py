@@ -327,6 +327,13 @@ class RunResume:
             await self._stop(review=review_of(work.skipped_uses(loops), cause))
             raise in_review()
 
+    async def is_set_up(self, written: Collection[str]) -> bool:
+        """Returns ``TaskWork.is_set_up`` for a write of this run."""
+        if not self._history.resumes or self._run.conversation.has_called_model:
+            return False
+        await self._journal.committed()
+        return (await self._resumes.read(self._run.task))[1].is_set_up(written)
+
     async def check_own_writes(self) -> None:
         """Ends a replay if the agent has changed its bookkeeping since the plan, as delayed start-up code does."""
         if self._history.resumes or self._run.number < 2 or not (own_writes := self._resumes.own_writes):
@@ -352,9 +359,12 @@ class RunResume:
             return False
         if loops.has_skipped_mixed_round:  # its memory may be the cause, and a further skip would hide that
             return False
-        books = work.bookkeeping_steps(await self._resumes.places(loops, work))
+        places = await self._resumes.places(loops, work)
+        books, private = work.bookkeeping_steps(places), work.private_writes(loops, places)
         blamed: list[int] = []
-        if self._history.resumes or not books:
+        if self._history.resumes and unused and min(unused) in private:
+            blamed = private
+        elif self._history.resumes or not books:
             current = requests.places.finished_rounds or work.to_blame(loops, unused)
             blamed = [call for call in current if may_skip and call not in loops.skipped]
             blamed = blamed or [call for call in books if self._history.unused_by_others(call)]  # closing writes

@@ -36,6 +36,26 @@ async def test_an_interrupted_result_from_start_up_code_never_reaches_the_model(
     assert (shop.payments, len(shop.calls)) == (["5!", "tea", "6"], 7)
 
 
+async def test_a_new_process_may_set_up_a_table_that_the_task_has_not_written(shop):
+    await shop.begin("sqlite", "interrupts", "credits", "sessions")
+    task = await shop.kill_in_tool("do insert:tea pay:5!")
+    assert said(await shop.answer(task)) == "Turn 1 is done: insert tea, pay 5!"
+    assert (rows(shop, "SELECT n FROM credits"), rows(shop, "SELECT count(*) FROM orders")) == ([9], [2])
+    assert (rows(shop, "SELECT history FROM checkpoints"), shop.payments) == (["session"], ["5!"])
+
+
+@pytest.mark.parametrize("traits", [("hidden",), ()], ids=str)
+async def test_a_row_that_names_its_process_is_written_again_only_in_a_hidden_database(shop, traits):
+    await shop.begin("sqlite", "interrupts", "runs", *traits)
+    task = await shop.kill_in_tool("do insert:tea pay:5!")
+    if traits:
+        assert said(await shop.answer(task)) == "Turn 1 is done: insert tea, pay 5!"
+    else:
+        assert (await shop.in_review(task))["reason"] == "diverged"
+    assert rows(shop, "SELECT count(*) FROM jobs") == [1 + len(traits)]
+    assert (rows(shop, "SELECT item FROM orders"), shop.payments) == (["tea"], ["5!"])
+
+
 async def test_a_history_of_long_rows_is_bookkeeping(shop):
     await shop.begin("sqlite", "interrupts", "long rows")
     task = await shop.kill_in_tool("do pay:4 pay:5!")
