@@ -153,18 +153,30 @@ def indexes(places: Collection[str], written: Iterable[str]) -> set[str]:
     }
 
 
-def carries_out(kind: str, label: str, call: ToolCall) -> bool:
-    """Returns whether a step is all that a tool call does: the MCP tool of its name, or its command."""
+def carried_out(kind: str, label: str, call: ToolCall) -> str:
+    """Returns a tool's name if a step shows that it is an MCP tool or a shell, and otherwise "".
+
+    For a call that names an MCP tool in an argument, it returns the signature: other calls may name a function.
+    """
     if kind == StepKind.COMMAND:
         command = label.partition(" ")[2]
-        return bool(command) and any(" ".join(text.split()).startswith(command) for text in call.texts)
-    tool = label.partition("#")[2] if kind in (StepKind.MCP, StepKind.STDIO) else ""
-    return bool(tool) and _WORD_BREAK.sub("", call.name).lower().endswith(_WORD_BREAK.sub("", tool).lower())
+        is_shell = command and any(" ".join(text.split()).startswith(command) for text in call.texts)
+        return call.name if is_shell else ""
+    if kind not in (StepKind.MCP, StepKind.STDIO) or not (tool := _letters(label.partition("#")[2])):
+        return ""
+    if _letters(call.name).endswith(tool):
+        return call.name
+    return call.signature if any(_letters(text).endswith(tool) for text in call.texts) else ""
 
 
-def is_hidden(place: str) -> bool:
-    """Returns whether a file, or the SQLite file of a table, is in or below a hidden directory."""
-    return bool(_HIDDEN.match(database_of(place) or place))
+def _letters(name: str) -> str:
+    return _WORD_BREAK.sub("", name).lower()
+
+
+def hidden_directory(place: str) -> str:
+    """Returns the hidden directory above a file, or above the SQLite file of a table; "" if there is none."""
+    found = _HIDDEN.match(database_of(place) or place)
+    return found[0] if found else ""
 
 
 def shares_database(place: str, places: Iterable[str]) -> bool:
@@ -184,7 +196,7 @@ def set_up_by(directory: str, uses: Iterable[tuple[str, str]]) -> Json:
 
 def private_directories(places: Collection[str], created: Collection[str], context: str) -> tuple[str, ...]:
     """Returns the directories above a place that are hidden, were made by the task, or have its context's id."""
-    hidden = [found[0] for place in places if (found := _HIDDEN.match(place))]
+    hidden = filter(None, map(hidden_directory, places))
     has_id = len(context) >= _ID_MIN
     named = [place.partition(f"{context}/")[0] + context for place in places if has_id and f"{context}/" in place]
     private = [f"{directory}/" for directory in (*created, *hidden, *named)]

@@ -29,6 +29,7 @@ from bridge.resume import bookkeeping
 from bridge.resume.draws import renumbered
 from bridge.resume.loops import Loop, ModelCall, TaskLoops
 from bridge.resume.losses import fills_cart, only_reads
+from bridge.resume.transcript import ToolCall
 from bridge.review import PLACES_MAX
 from bridge.step_kinds import StepKind, database_of
 
@@ -114,8 +115,12 @@ class _Round:
         return self.is_finished or (self.call.reply is not None and self.call.reply.has_calls)
 
     @property
+    def tool_calls(self) -> Sequence[ToolCall]:
+        return self.call.reply.calls if self.call.reply else ()
+
+    @property
     def tools(self) -> set[str]:
-        return {call.name for call in self.call.reply.calls} if self.call.reply else set()
+        return {call.name for call in self.tool_calls}
 
     def __contains__(self, position: int) -> bool:
         return self.start < position < self.end
@@ -308,19 +313,23 @@ class TaskWork:
         return places | {
             place
             for place in self._beside_outer_tools(tools)
-            if bookkeeping.is_hidden(place) or bookkeeping.shares_database(place, places)
+            if bookkeeping.hidden_directory(place) or bookkeeping.shares_database(place, places)
         }
 
     def _with_functions(self, tools: Sequence[_Round]) -> list[_Round]:
         """Returns those of some rounds whose tools have code in the agent. An MCP tool or a command has none."""
         outer = {
-            call.name
+            bookkeeping.carried_out(self._steps[number].kind, self._steps[number].label, call)
             for position, number in self._asked
             for span in _around(position, tools)
-            for call in (span.call.reply.calls if span.call.reply else ())
-            if bookkeeping.carries_out(self._steps[number].kind, self._steps[number].label, call)
-        }
-        return [span for span in tools if not (span.tools and span.tools <= outer)]
+            for call in span.tool_calls
+        } - {""}
+        return [
+            span
+            for span in tools
+            if not span.tool_calls
+            or any(outer.isdisjoint((call.name, call.signature)) for call in span.tool_calls)
+        ]
 
     def _beside_outer_tools(self, tools: Sequence[_Round]) -> set[str]:
         """Returns the places that were written in rounds, by no tool, and have no write that can be replayed."""
@@ -336,19 +345,25 @@ class TaskWork:
     def private_writes(self, task: TaskLoops, places: Collection[str]) -> list[int]:
         """Returns the steps that become bookkeeping if a re-run does not make them again.
 
-        They write to further tables of a hidden database that has bookkeeping. No tool has written to those, and
-        nothing has added to a number in them.
+        They write to further tables of a database that has bookkeeping, and add to no number there. Either the
+        database is hidden, and no tool has written to those tables. Or each of several writes to them shares its
+        transaction with bookkeeping, also where no tool was at work, as with the parts of a checkpoint.
         """
         functions = self._with_functions([span for span in self._rounds(task) if span.orders_work])
         steps = {call: step for call, step in self._steps.items() if step.places and not step.is_within(places)}
-        work = (step for call, step in steps.items() if step.counters or _around(call, functions))
-        excluded = {place for step in work for place in step.places}
 
         def is_private(place: str) -> bool:
-            is_own = bookkeeping.is_hidden(place) and bookkeeping.shares_database(place, places)
-            return place in places or (is_own and place not in excluded)
+            writes = {call: step for call, step in steps.items() if place in step.places}
+            if not bookkeeping.shares_database(place, places) or any(step.counters for step in writes.values()):
+                return False
+            by_tools = [any(call > span.call.answered_at for span in _around(call, functions)) for call in writes]
+            if bookkeeping.hidden_directory(place) and not any(by_tools):
+                return True
+            is_joined = all(any(other in places for other in step.places) for step in writes.values())
+            return is_joined and len(writes) > 1 and not all(by_tools)
 
-        return [call for call, step in steps.items() if all(map(is_private, step.places))]
+        private = {*places, *filter(is_private, {place for step in steps.values() for place in step.places})}
+        return [call for call, step in steps.items() if step.is_within(private)]
 
     def is_set_up(self, written: Collection[str]) -> bool:
         """Returns whether a write, which a resumed run makes before its loop, only prepares the new process.
@@ -580,11 +595,12 @@ class TaskWork:
         around = _around(position, rounds)
         finished = [span for span in around if span.is_finished]
         for span in (span for span in around if not span.is_finished and not self._is_idle(span)):
-            calls = span.call.reply.calls if span.call.reply else ()
             inner = [other for other in around if span.encloses(other.loop)]
             if any(other.encloses(span.loop) for other in finished):
                 continue  # the whole tool is skipped
-            if not (len(calls) <= 1 and any(other.is_finished or self._is_idle(other) for other in inner)):
+            if not (
+                len(span.tool_calls) <= 1 and any(other.is_finished or self._is_idle(other) for other in inner)
+            ):
                 return True
         return False
 

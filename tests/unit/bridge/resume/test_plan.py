@@ -541,6 +541,7 @@ def test_an_earlier_turns_late_traces_are_bookkeeping_only_before_the_loop(table
 AUDIT = "/home/.app/audit.jsonl"
 OUTER_TOOLS = {
     "MCP": (called("shop__place-order"), {"kind": "mcp", "label": "POST shop#place_order"}),
+    "named MCP tool": (called("use", tool="shop:place_order"), {"kind": "mcp", "label": "POST shop#place_order"}),
     "command": (called("bash", command="curl  -d tea shop"), {"kind": "command", "label": "RUN curl -d tea shop"}),
 }
 
@@ -599,3 +600,20 @@ def test_evidence_is_found_in_binary_values_and_nested_json(start):
         bookkeeping.has_mark(bookkeeping.readable(task), bookkeeping.marks_of_task(f"context-{n}")) for n in "12"
     ]
     assert found == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("before", "in_tool", "is_private"),
+    [
+        ([(MESSAGES, ORDERS)], [(MESSAGES, ORDERS)], True),
+        ([(MESSAGES, ORDERS)], [], False),
+        ([], [(MESSAGES, ORDERS), (MESSAGES, ORDERS)], False),
+        ([(MESSAGES, ORDERS)], [(ORDERS,)], False),
+    ],
+)
+def test_a_table_may_become_bookkeeping_if_it_is_always_written_with_some(before, in_tool, is_private):
+    journal = Journal()
+    calls = [write(journal, *places) for places in before]
+    journal.loop(called("add"), work={0: lambda: calls.extend(write(journal, *places) for places in in_tool)})
+    loops, work = journal.read()
+    assert work.private_writes(loops, {MESSAGES}) == calls * is_private
