@@ -125,10 +125,10 @@ async def test_many_files_in_a_hidden_directory_hide_no_other(gated, bench, coun
     (hidden := tmp_path / ".app").mkdir()
     await start(gated, bench.model, str(counter().port), language)
     many = [f"append('{hidden}/row{number}')" for number in range(40)]
-    task = gated.send(program(*many, "ask", f"append('{hidden}/late')", "append('order')"))
-    await rounds(gated, task)
+    seen = gated.send(program(*many, "ask", f"append('{hidden}/late')", "append('order')"))
+    await rounds(gated, seen)
 
-    uses = (await gated.stage.handoff(gated.task)).calls.outside
+    uses = (await gated.stage.handoff(seen.task_id)).calls.outside
     assert [name for _, name in uses if "further" in name] == [f"{hidden}/further files", "further files"]
 
 
