@@ -24,6 +24,8 @@ class OwnLease:
         name: the sidecar's name; only the newest session of a name is valid.
         session: this process's boot nonce, 32 hex digits; part of every fence.
         group: the name shared by agents that can continue each other's tasks.
+        presumed_group: the group from the agent's last card, if its only tasks are those that this process has
+            accepted during the agent's start. The agent gets them even if it has another name by then.
         term: the period that the last renewal covers.
         is_stopping: the sidecar is shutting down.
         agent_is_stopping: its attached agent is, and another may follow.
@@ -34,6 +36,7 @@ class OwnLease:
     def __init__(self, env: Environment, session: str) -> None:
         config, self._clock = env.config, env.clock
         self.name, self.session, self.group = config.name, session, config.group
+        self.presumed_group = ""
         self.term = Lease(session, self.now_ms(), config.lease.ttl_ms, config.lease.margin_ms)
         self.is_stopping = self.agent_is_stopping = self.superseded = False
         self.claims_possible_until = 0.0

@@ -7,12 +7,14 @@ already carry the group, or no standby would take them over.
 from __future__ import annotations
 
 import logging
+from typing import Protocol
 
 from bridge.a2a.cards.source import default_group, is_real
 from bridge.jsontext import parse, write
-from bridge.lifecycle.groups import differs_only_in_command, group_of_command, is_same_card
+from bridge.lifecycle.groups import agent_name, differs_only_in_command, group_of_command, is_same_card
+from bridge.lifecycle.queue import label
 from sidecar.base.errors import StoreError
-from sidecar.base.ports import AgentLink, KeyValue
+from sidecar.base.ports import AgentLink, KeyValue, QueueIndex, WorkScan
 from sidecar.runtime.concurrency import read_with_retry
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
@@ -40,10 +42,14 @@ def _cardless_group(env: Environment, lease: OwnLease, link: AgentLink) -> str:
     return f"unnamed-{config.program or link.endpoint}{host}"
 
 
+class CardValues(KeyValue, QueueIndex, WorkScan, Protocol):
+    """The store operations that ``CardStore`` uses."""
+
+
 class CardStore:
     """Saves and loads the local agent's card, and sets the session's group from it."""
 
-    def __init__(self, env: Environment, lease: OwnLease, link: AgentLink, store: KeyValue) -> None:
+    def __init__(self, env: Environment, lease: OwnLease, link: AgentLink, store: CardValues) -> None:
         self._env, self._lease, self._link, self._store = env, lease, link, store
         self._recalled = False
         # Many hosts share a database, and the same address may be a different agent on each.
@@ -61,6 +67,15 @@ class CardStore:
             self._recalled = not (self._lease.group or self._env.config.gateway)
             if self._recalled:
                 self._take_name()
+                self._lease.presumed_group = self._lease.group if await read_with_retry(self._is_unused) else ""
+
+    async def _is_unused(self) -> bool:
+        """Whether the group is this command's alone, and no task of an earlier process needs it."""
+        group = self._lease.group
+        if agent_name(group) == group:
+            return False
+        queue = await self._store.queue_size(label(group))
+        return not ((queue and queue.length) or await self._store.handoffs_at_work())
 
     async def may_lack_card(self) -> bool:
         """Returns whether the agent may be served without a card, which is not so if its group has one.
@@ -97,7 +112,7 @@ class CardStore:
 
 
 class Predecessors:
-    """Finds the groups that this agent had under other commands or without its card. Raises ``StoreError``."""
+    """Finds the groups that this agent had under other commands, or before its card. Raises ``StoreError``."""
 
     def __init__(
         self, env: Environment, lease: OwnLease, peers: PeerDirectory, link: AgentLink, store: KeyValue
@@ -107,7 +122,7 @@ class Predecessors:
 
     async def include(self, group: str) -> bool:
         """Returns whether a group has no live sidecar, and had this one's card and port."""
-        if group == self._cardless != self._lease.group:
+        if group in (self._cardless, self._lease.presumed_group) and group not in ("", self._lease.group):
             return True
         if not differs_only_in_command(group, self._lease.group):
             return False

@@ -295,6 +295,24 @@ async def test_one_more_argument_continues_the_running_and_the_queued_task(stage
     await stage.verify()
 
 
+async def test_a_task_from_the_start_of_a_renamed_agent_is_not_stranded(stage, launch, agent, tmp_path):
+    script = f'until [ -s {tmp_path}/name ]; do sleep 0.05; done; exec "$@" --name "$(cat {tmp_path}/name)"'
+    (tmp_path / "name").write_text("old")
+    sidecar = launch(command := ["sh", "-c", script, "sh", *agent])
+    await stage.ready()
+    await stage.send(sidecar, "before").ended()
+    await kill(sidecar)
+    (tmp_path / "name").unlink()
+    successor = launch(command, "--port", sidecar.port)
+    successor.url = sidecar.url
+    await wait_for(lambda: successor.logged("started the agent"))
+    seen = stage.send(successor, "early")
+    await wait_for(lambda: seen.frames)
+    (tmp_path / "name").write_text("new")
+    await seen.ended()
+    assert seen.text == "new: early"
+
+
 async def test_an_adopted_task_asks_before_it_pays_at_another_shop(stage, launch, agent):
     async with RawAgent(shop) as a, RawAgent(shop) as b:
         sidecar = launch(["env", f"SHOP={a.url}/a", *hooked(agent)])
