@@ -35,9 +35,9 @@ async def converse(bench, *first, needs_review=False):
         if number == "3":
             bench.kill_agent()
             if needs_review:
-                await bench.allow_repeat()
-                assert (await bench.review())["reason"] == "stored_session"
-                await bench.resolve("--yes", "--review=2")
+                steps = [question["step"] for question in (await bench.review())["effects"]]
+                assert sorted(steps) == ["stored_session", "unrecorded-repeat"]
+                await bench.resolve(*(word for step in steps for word in ("--yes", step)))
         await bench.results()
         verdicts.append(Protection.of(await bench.end()).verdict)
         with (bench.files / "readme").open("a") as file:

@@ -72,5 +72,4 @@ async def test_a_rerun_on_a_host_without_the_session_needs_a_review(bench):
 
     assert (review["reason"], "is not on this host" in json.dumps(review)) == ("workspace", True)
     await bench.resolve("--not-done", "workspace", "--review=2")
-    await bench.allow_repeat("--review=3")  # the stopped run has announced the CLI's start too
     await wait_for(file.exists)

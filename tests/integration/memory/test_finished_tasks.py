@@ -6,7 +6,6 @@ import sys
 from pathlib import Path
 
 from sidecar.testing.processes import wait_for
-from sidecar.testing.stage import message
 from tests.integration.launch.conftest import Launched
 from tests.integration.local.conftest import AGENT
 from tests.integration.local.test_long_prompts import model
@@ -26,8 +25,8 @@ async def test_memory_levels_off(stage):
 
     async def blocks_after_tasks():
         for _ in range(TASKS):
-            answer = await stage.rpc(sidecar, "SendMessage", message(code))
-            assert "Noted" in str(answer)
+            await (seen := stage.send(sidecar, code)).ended()
+            assert "Noted" in seen.text
 
         async def blocks():
             found, runs = await count()

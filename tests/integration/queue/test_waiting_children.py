@@ -105,7 +105,8 @@ async def test_a_parent_is_stalled_only_once_its_child_neither_waits_nor_works(f
         call = asyncio.create_task(family.call("SendMessage", message("child") | {"configuration": configuration}))
         turn = family.parent.turns[-1]
         while await gauge(family.stage, family.below, "queue_length") < queued:  # until then it needs progress
-            await turn.exchange.event(status(WORKING, "busy", taskId=turn.task["id"], contextId="c"))
+            for stream in turn.streams:  # the sidecar subscribes after the agent has answered
+                await stream.event(status(WORKING, "busy", taskId=turn.task["id"], contextId="c"))
             await asyncio.sleep(0.1)
         return call
 

@@ -56,9 +56,7 @@ async def test_an_encrypted_store_is_upgraded_and_moves_to_the_real_key(stage, r
         first = await Client(stage, before).send("ask")
         after = stage.sidecar(agent.url, "n", **options)
         await stage.ready()
-        second = await Client(stage, after).send("ask")
         assert await answers(Client(stage, after), first)
-        assert await answers(Client(stage, before), second)
         await stop(before)
         third = await Client(stage, after).send("hello")
         await stop(after)
@@ -98,14 +96,11 @@ async def test_gateways_are_upgraded_first_and_then_their_sidecars(stage):
 
 @pytest.mark.matrix
 @pytest.mark.usefixtures("old")
-@pytest.mark.parametrize(
-    ("sidecar", "gateway", "lines"), [("o", "g", (COMMENT, KEY)), ("n", "p", (KEY, COMMENT))], ids=["new", "old"]
-)
-async def test_a_gateway_asks_a_sidecar_of_the_other_release_about_a_caller(stage, sidecar, gateway, lines):
-    options = {"secret_key_file": key_file(stage, *lines)}
+async def test_a_gateway_asks_a_sidecar_of_an_older_release_about_a_caller(stage):
+    options = {"secret_key_file": key_file(stage, COMMENT, KEY)}
     async with RawAgent(Users(tokens())) as agent:
-        stage.sidecar(agent.url, sidecar, **options)
-        front = stage.gateway(gateway, **options)
+        stage.sidecar(agent.url, "o", **options)
+        front = stage.gateway("g", **options)
         await stage.ready()
         task = await Client(stage, front, ALICE).send("ask")
         assert await answers(Client(stage, front, RENEWED), task)

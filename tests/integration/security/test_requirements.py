@@ -87,13 +87,9 @@ async def test_an_owner_does_not_trust_an_older_gateway(stage, release_0_2, monk
         refused = await anybody.send("intruding", contextId="chat")  # its key differs, so it writes the dispatch
         assert refused["status"]["state"] == "TASK_STATE_FAILED"
         assert "did not prove" in refused["status"]["message"]["parts"][0]["text"]
-        later = asyncio.create_task(anybody.send("intruding", taskId=waiting["id"]))
-
-        async def dropped():
-            return await stage.metric(a, "unverified") == 2
-
-        await wait_for(dropped)
-        later.cancel()
+        journal = (await stage.handoff(waiting["id"])).task_id
+        for task in (waiting["id"], journal):  # that release knows neither the agent's id nor the task's format
+            assert "error" in (await anybody.post("SendMessage", message("intruding", taskId=task))).json()
         done = await named(stage, proper, "bob").send("this one", taskId=waiting["id"])
         assert done["status"]["state"] == COMPLETED
     assert [text for text, _ in users.messages()] == ["ask", "hello", "this one"]
