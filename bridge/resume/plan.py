@@ -362,7 +362,8 @@ class TaskWork:
             is_joined = all(any(other in places for other in step.places) for step in writes.values())
             return is_joined and len(writes) > 1 and not all(by_tools)
 
-        private = {*places, *filter(is_private, {place for step in steps.values() for place in step.places})}
+        written = dict.fromkeys(place for step in steps.values() for place in step.places)
+        private = {*places, *filter(is_private, written)}
         return [call for call, step in steps.items() if step.is_within(private)]
 
     def is_set_up(self, written: Collection[str]) -> bool:

@@ -161,7 +161,7 @@ def ordering_run(arguments: Mapping[Run, Collection[str]], call: Call) -> Run | 
         call: its address and its parsed body are searched.
     """
     text = "\0".join(strings_in([call.address, call.body]))
-    users = Counter(value for values in arguments.values() for value in {*values})
+    users = Counter(value for values in arguments.values() for value in dict.fromkeys(values))
     found = {
         run: held
         for run, values in arguments.items()
