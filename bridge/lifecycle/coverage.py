@@ -104,7 +104,8 @@ class Coverage:
         phase = body.get("phase")
         self._note_step(phase, body)
         if phase == CallPhase.INTENT:
-            self._note_gap(holds=self.is_unconfirmed and "origin" not in body)  # that may be another task's
+            # A step of unknown origin may belong to another task.
+            self._note_gap(holds=self.is_unconfirmed and "origin" not in body)
             if body.get("kind") in (StepKind.MCP, StepKind.STDIO):
                 self._tools[body["call"]] = body["label"]
         elif phase in (CallPhase.ANSWER, CallPhase.FAILED):

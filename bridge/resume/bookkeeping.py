@@ -40,7 +40,10 @@ _OF_LOCKS: Final = re.compile(r"[#_](?:lock|lease|heartbeat)s?\Z")
 _TEMPORARY: Final = re.compile(r"\A\.?tmp\w*\Z|\.te?mp\b")
 _HIDDEN: Final = re.compile(r"(?:/[^/]+)*?/\.(?:local/[^/]+/|config/|cache/)?[^/]+(?=/)")
 _BASE64: Final = re.compile(r"[A-Za-z0-9+/]{40,}")
-_WORD_BREAK: Final = re.compile(r"[\W_]")
+_WORD: Final = re.compile(r"[a-z\d]+")
+_CUT_LABEL_MIN: Final = 40
+"""A command's label of this length may end in the middle of a word."""
+_UPSERT: Final = re.compile(r"(?i)\bon conflict\b|\binsert or (?:ignore|replace)\b")
 _DATABASE_CLIENT: Final = re.compile(
     r"(?i)sql|postgres|pg8000|mongo|^motor$|maria|tedious|oracle|cassandra|neo4j|memcache|redis|valkey|db$"
 )
@@ -72,7 +75,7 @@ def marks_of_message(message: Json) -> list[Mark]:
 def marks_of_task(context: str) -> list[Mark]:
     """Returns the evidence of an A2A Task in a conversation, as JSON of either version."""
     forms = ('"kind":"task"', '"kind": "task"', '"state":"TASK_STATE_', '"state": "TASK_STATE_')
-    return [[context, form] for form in forms] if len(context) >= _ID_MIN else []
+    return [[context, form, '"contextId"', '"status"'] for form in forms] if len(context) >= _ID_MIN else []
 
 
 def _plain_part(text: str) -> str:
@@ -84,7 +87,7 @@ def has_mark(text: str, marks: Iterable[Mark]) -> bool:
     return any(all(part in text for part in mark) for mark in marks)
 
 
-def readable(text: str) -> str:
+def searchable_text(text: str) -> str:
     """Returns a database's value without the escapes of nested JSON, and with the content of its binary parts.
 
     A hook sends those in base64. A sample may begin anywhere in one, so each alignment is decoded.
@@ -153,24 +156,19 @@ def indexes(places: Collection[str], written: Iterable[str]) -> set[str]:
     }
 
 
-def carried_out(kind: str, label: str, call: ToolCall) -> str:
-    """Returns a tool's name if a step shows that it is an MCP tool or a shell, and otherwise "".
-
-    For a call that names an MCP tool in an argument, it returns the signature: other calls may name a function.
-    """
+def is_whole_tool(kind: str, label: str, call: ToolCall) -> bool:
+    """Returns whether a step is the MCP tool that a tool call names, or the command that it gives."""
     if kind == StepKind.COMMAND:
         command = label.partition(" ")[2]
-        is_shell = command and any(" ".join(text.split()).startswith(command) for text in call.texts)
-        return call.name if is_shell else ""
-    if kind not in (StepKind.MCP, StepKind.STDIO) or not (tool := _letters(label.partition("#")[2])):
-        return ""
-    if _letters(call.name).endswith(tool):
-        return call.name
-    return call.signature if any(_letters(text).endswith(tool) for text in call.texts) else ""
+        start = command if len(command) >= _CUT_LABEL_MIN else f"{command} "
+        return any(f"{' '.join(text.split())} ".startswith(start) for text in call.texts)
+    tool = _WORD.findall(label.partition("#")[2].lower()) if kind in (StepKind.MCP, StepKind.STDIO) else []
+    return bool(tool) and _WORD.findall(call.name.lower())[-len(tool) :] == tool
 
 
-def _letters(name: str) -> str:
-    return _WORD_BREAK.sub("", name).lower()
+def is_upsert(written: str) -> bool:
+    """Returns whether a write leaves one row however often it is made."""
+    return bool(_UPSERT.search(written))
 
 
 def hidden_directory(place: str) -> str:

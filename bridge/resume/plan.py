@@ -312,69 +312,66 @@ class TaskWork:
         places = self.places.union(known, blamed, bookkeeping.repaired(by_tools, by_others, own_writes))
         return places | {
             place
-            for place in self._beside_outer_tools(tools)
+            for place in self._beside_external_tools(tools)
             if bookkeeping.hidden_directory(place) or bookkeeping.shares_database(place, places)
         }
 
-    def _with_functions(self, tools: Sequence[_Round]) -> list[_Round]:
-        """Returns those of some rounds whose tools have code in the agent. An MCP tool or a command has none."""
-        outer = {
-            bookkeeping.carried_out(self._steps[number].kind, self._steps[number].label, call)
+    def _with_local_tools(self, tools: Sequence[_Round]) -> list[_Round]:
+        """Returns those of some rounds that call a function of the agent's, and not only MCP tools or a shell."""
+        external = {
+            call.name
             for position, number in self._asked
             for span in _around(position, tools)
             for call in span.tool_calls
-        } - {""}
-        return [
-            span
-            for span in tools
-            if not span.tool_calls
-            or any(outer.isdisjoint((call.name, call.signature)) for call in span.tool_calls)
-        ]
+            if bookkeeping.is_whole_tool(self._steps[number].kind, self._steps[number].label, call)
+        }
+        return [span for span in tools if not (span.tools and span.tools <= external)]
 
-    def _beside_outer_tools(self, tools: Sequence[_Round]) -> set[str]:
-        """Returns the places that were written in rounds, by no tool, and have no write that can be replayed."""
-        functions = self._with_functions(tools)
+    def _beside_external_tools(self, tools: Sequence[_Round]) -> set[str]:
+        """Returns the places that were written while MCP tools or commands ran, and beside no other tool.
+
+        A place is left out if a write to it can be replayed. So is a file that has been appended to: a wrapper
+        around such a tool may keep a ledger.
+        """
+        local = self._with_local_tools(tools)
         writes = [(at, name) for at, (verb, name) in self._uses if verb in FILE_VERBS]
         writes += [(at, table) for at, tables in self._tables_at.items() for table in tables]
         writes += [(call, place) for call, step in self._steps.items() for place in step.places]
         in_rounds = {place for at, place in writes if _around(at, tools)}
-        by_functions = {place for at, place in writes if _around(at, functions)}
+        beside_local = {place for at, place in writes if _around(at, local)}
         replayed = {place for step in self._steps.values() if not step.origin for place in step.places}
-        return in_rounds - by_functions - replayed
+        appended = {name for verb, name in self._used if verb == Verb.APPENDED}
+        return in_rounds - beside_local - replayed - appended
 
-    def private_writes(self, task: TaskLoops, places: Collection[str]) -> list[int]:
-        """Returns the steps that become bookkeeping if a re-run does not make them again.
+    def joined_writes(self, task: TaskLoops, places: Collection[str]) -> list[int]:
+        """Returns the transactions that become bookkeeping if a resumed run does not make them as before.
 
-        They write to further tables of a database that has bookkeeping, and add to no number there. Either the
-        database is hidden, and no tool has written to those tables. Or each of several writes to them shares its
-        transaction with bookkeeping, also where no tool was at work, as with the parts of a checkpoint.
+        They write bookkeeping together with further tables, as with the parts of a checkpoint. Those tables are
+        written several times, never alone, never by a tool, and never by adding to a number.
         """
-        functions = self._with_functions([span for span in self._rounds(task) if span.orders_work])
+        local = self._with_local_tools([span for span in self._rounds(task) if span.orders_work])
         steps = {call: step for call, step in self._steps.items() if step.places and not step.is_within(places)}
 
-        def is_private(place: str) -> bool:
-            writes = {call: step for call, step in steps.items() if place in step.places}
-            if not bookkeeping.shares_database(place, places) or any(step.counters for step in writes.values()):
-                return False
-            by_tools = [any(call > span.call.answered_at for span in _around(call, functions)) for call in writes]
-            if bookkeeping.hidden_directory(place) and not any(by_tools):
-                return True
-            is_joined = all(any(other in places for other in step.places) for step in writes.values())
-            return is_joined and len(writes) > 1 and not all(by_tools)
+        def is_joined(call: int) -> bool:
+            by_tool = any(call > span.call.answered_at for span in _around(call, local))
+            return not (by_tool or steps[call].counters) and any(place in places for place in steps[call].places)
+
+        def is_part(place: str) -> bool:
+            writes = [call for call, step in steps.items() if place in step.places]
+            return len(writes) > 1 and all(map(is_joined, writes))
 
         written = dict.fromkeys(place for step in steps.values() for place in step.places)
-        private = {*places, *filter(is_private, written)}
-        return [call for call, step in steps.items() if step.is_within(private)]
+        parts = {*places, *filter(is_part, written)}
+        return [call for call, step in steps.items() if step.is_within(parts)]
 
-    def is_set_up(self, written: Collection[str]) -> bool:
-        """Returns whether a write, which a resumed run makes before its loop, only prepares the new process.
+    def is_process_setup(self, tables: Collection[str]) -> bool:
+        """Returns whether an upsert, which a resumed run makes before its loop, only prepares the new process.
 
-        Its tables are in a database with bookkeeping, and the task has had no effect on them: it repeats nothing.
+        An earlier run has reached its model without writing to those tables, which are beside bookkeeping.
         """
-        effects = (place for step in self._steps.values() if step.is_effect for place in step.places)
-        affected = {*effects, *chain(*self._own_writes.values())}
-        is_beside = all(bookkeeping.shares_database(place, self.places) for place in written)
-        return bool(written) and is_beside and affected.isdisjoint(written)
+        has_reached_model = any(call and at > self._suspended_at for at, call in self._events)
+        is_beside = all(bookkeeping.shares_database(table, self.places) for table in tables)
+        return has_reached_model and is_beside and self.written_places.isdisjoint(tables)
 
     def bookkeeping_steps(self, places: Collection[str]) -> list[int]:
         """Returns the steps that have written only to some places.

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from hashlib import sha256
+from itertools import chain
 from typing import Any, Final, TypeVar
 
 from bridge.calls.identity.keys import Call
@@ -153,24 +154,28 @@ def quoted_run(messages: Mapping[Run, Iterable[Mapping[str, Any]]], body: object
     return run if any(len(each) >= _DISTINCTIVE_LENGTH or each in strings for each in found) else None
 
 
-def ordering_run(arguments: Mapping[Run, Collection[str]], call: Call) -> Run | None:
-    """Returns the only run whose model has given a tool a distinctive value that a call holds, or None.
+def run_by_arguments(arguments: Mapping[Run, Sequence[Sequence[str]]], call: Call) -> Run | None:
+    """Returns the only run whose model has given a tool a distinctive text that a call holds, or None.
+
+    A text that several runs share is ignored. No run is found if another has a tool call without such a text,
+    since any call may be that one's.
 
     Args:
-        arguments: the texts in the tool calls of each run. One that several runs have says nothing.
+        arguments: by run, the texts of each tool call.
         call: its address and its parsed body are searched.
     """
     text = "\0".join(strings_in([call.address, call.body]))
-    users = Counter(value for values in arguments.values() for value in dict.fromkeys(values))
-    found = {
-        run: held
-        for run, values in arguments.items()
-        if (held := [value for value in values if value and users[value] == 1 and _has(text, value)])
-    }
-    if len(found) != 1:
-        return None
-    [(run, held)] = found.items()
-    return run if any(len(value) >= _DISTINCTIVE_LENGTH or _ID.fullmatch(value) for value in held) else None
+    users = Counter(value for calls in arguments.values() for value in dict.fromkeys(chain(*calls)))
+
+    def distinctive(values: Iterable[str]) -> list[str]:
+        own = (value for value in values if users[value] == 1)
+        return [value for value in own if len(value) >= _DISTINCTIVE_LENGTH or _ID.fullmatch(value)]
+
+    found = [
+        run for run, calls in arguments.items() if any(_has(text, value) for value in distinctive(chain(*calls)))
+    ]
+    others = (values for run, calls in arguments.items() if run not in found for values in calls)
+    return found[0] if len(found) == 1 and all(map(distinctive, others)) else None
 
 
 def _texts(messages: Iterable[Mapping[str, Any]]) -> Iterator[str]:

@@ -16,7 +16,8 @@ from bridge.admission import FILE_VERBS
 from bridge.calls.stored.ledger import CallPhase
 from bridge.jsontext import object_at
 from bridge.resume import bookkeeping
-from bridge.resume.bookkeeping import Mark, has_mark, readable
+from bridge.resume.bookkeeping import Mark, has_mark, searchable_text
+from bridge.resume.losses import only_reads
 from bridge.resume.transcript import Reply, ToolCall
 from bridge.step_kinds import database_of
 from sidecar.base.errors import StoreError
@@ -72,10 +73,10 @@ class RunMarks:
         of_task = bookkeeping.marks_of_task(self._run.conversation.context())
         return [*self._marks, *bookkeeping.marks_of_message(self._message), *of_task]
 
-    def arguments(self) -> list[str]:
-        """Returns the texts in the tool calls of the answers so far."""
+    def arguments(self) -> list[list[str]]:
+        """Returns the texts of each recent tool call that may have an effect."""
         self._read_answers()
-        return [text for call in self._calls for text in call.texts]
+        return [call.texts for call in self._calls if not only_reads(call.name)]
 
     @property
     def _message(self) -> Json:
@@ -133,7 +134,7 @@ class Bookkeeping:
         found |= {place for journal, _ in runs if journal.ledger for place in journal.ledger.books & writes.keys()}
         if unknown := writes.keys() - found:
             marks = [*bookkeeping.LEASE_MARKS, *(mark for _, run_marks in runs for mark in run_marks.current())]
-            shown = {place for place in unknown if is_evident or has_mark(readable(writes[place]), marks)}
+            shown = {place for place in unknown if is_evident or has_mark(searchable_text(writes[place]), marks)}
             if shown:
                 self._digests |= dict.fromkeys(map(digest, shown))
                 spawn(self._learn(shown))

@@ -286,7 +286,7 @@ class StepDrivers:
         is_resumed = len(runs) == 1 and all(driver.history.resumes for driver in drivers.values())
         if not (is_resumed and members):
             return members, False
-        return members, "is_books" in members or await drivers[runs[0]].resume.is_set_up(writes.keys())
+        return members, "is_books" in members or await drivers[runs[0]].resume.is_process_setup(writes)
 
     async def note_own_write(self, runs: Sequence[Run], place: str, sample: str) -> None:
         """Journals for some runs that code without a run writes to a table; for bookkeeping, once in a round."""

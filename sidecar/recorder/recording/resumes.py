@@ -327,12 +327,14 @@ class RunResume:
             await self._stop(review=review_of(work.skipped_uses(loops), cause))
             raise in_review()
 
-    async def is_set_up(self, written: Collection[str]) -> bool:
-        """Returns ``TaskWork.is_set_up`` for a write of this run."""
-        if not self._history.resumes or self._run.conversation.has_called_model:
+    async def is_process_setup(self, writes: Mapping[str, str]) -> bool:
+        """Returns ``TaskWork.is_process_setup`` for a resumed run's write, given as its text by table."""
+        if self._run.conversation.has_called_model or not (
+            writes and all(map(bookkeeping.is_upsert, writes.values()))
+        ):
             return False
         await self._journal.committed()
-        return (await self._resumes.read(self._run.task))[1].is_set_up(written)
+        return (await self._resumes.read(self._run.task))[1].is_process_setup(writes)
 
     async def check_own_writes(self) -> None:
         """Ends a replay if the agent has changed its bookkeeping since the plan, as delayed start-up code does."""
@@ -360,10 +362,10 @@ class RunResume:
         if loops.has_skipped_mixed_round:  # its memory may be the cause, and a further skip would hide that
             return False
         places = await self._resumes.places(loops, work)
-        books, private = work.bookkeeping_steps(places), work.private_writes(loops, places)
+        books, joined = work.bookkeeping_steps(places), work.joined_writes(loops, places)
         blamed: list[int] = []
-        if self._history.resumes and unused and min(unused) in private:
-            blamed = private
+        if self._history.resumes and unused and min(unused) in joined:
+            blamed = joined
         elif self._history.resumes or not books:
             current = requests.places.finished_rounds or work.to_blame(loops, unused)
             blamed = [call for call in current if may_skip and call not in loops.skipped]

@@ -42,14 +42,14 @@ def _cardless_group(env: Environment, lease: OwnLease, link: AgentLink) -> str:
     return f"unnamed-{config.program or link.endpoint}{host}"
 
 
-class CardValues(KeyValue, QueueIndex, WorkScan, Protocol):
+class CardStorage(KeyValue, QueueIndex, WorkScan, Protocol):
     """The store operations that ``CardStore`` uses."""
 
 
 class CardStore:
     """Saves and loads the local agent's card, and sets the session's group from it."""
 
-    def __init__(self, env: Environment, lease: OwnLease, link: AgentLink, store: CardValues) -> None:
+    def __init__(self, env: Environment, lease: OwnLease, link: AgentLink, store: CardStorage) -> None:
         self._env, self._lease, self._link, self._store = env, lease, link, store
         self._recalled = False
         # Many hosts share a database, and the same address may be a different agent on each.
@@ -122,14 +122,16 @@ class Predecessors:
 
     async def include(self, group: str) -> bool:
         """Returns whether a group has no live sidecar, and had this one's card and port."""
-        if group in (self._cardless, self._lease.presumed_group) and group not in ("", self._lease.group):
+        if group == self._cardless != self._lease.group:
             return True
-        if not differs_only_in_command(group, self._lease.group):
+        is_presumed = bool(group) and group == self._lease.presumed_group != self._lease.group
+        if not (is_presumed or differs_only_in_command(group, self._lease.group)):
             return False
-        if any(row.group == group for row in self._peers.alive(await self._peers.recent())):
+        others = (row for row in self._peers.alive(await self._peers.recent()) if row.name != self._lease.name)
+        if any(row.group == group for row in others):
             return False
         card = await self._store.get_value(group_card_key(group))
-        return card is not None and is_same_card(parse(card), self._link.card or {})
+        return is_presumed or (card is not None and is_same_card(parse(card), self._link.card or {}))
 
     async def all(self) -> list[str]:
         """Returns all such groups."""

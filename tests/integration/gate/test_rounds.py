@@ -120,18 +120,6 @@ async def test_files_beyond_the_limit_count_in_each_round(gated, bench, counter,
     assert (len(found), found["further files"]) == (33, [0, 2])
 
 
-@pytest.mark.parametrize("language", AT_START)
-async def test_many_files_in_a_hidden_directory_hide_no_other(gated, bench, counter, language, tmp_path):
-    (hidden := tmp_path / ".app").mkdir()
-    await start(gated, bench.model, str(counter().port), language)
-    many = [f"append('{hidden}/row{number}')" for number in range(40)]
-    seen = gated.send(program(*many, "ask", f"append('{hidden}/late')", "append('order')"))
-    await rounds(gated, seen)
-
-    uses = (await gated.stage.handoff(seen.task_id)).calls.outside
-    assert [name for _, name in uses if "further" in name] == [f"{hidden}/further files", "further files"]
-
-
 SLOW_BODY = """
     import aiohttp, httpx
     body = json.dumps(prompt()).encode()

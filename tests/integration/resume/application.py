@@ -28,7 +28,7 @@ DIRECTORY, SETTINGS = Path(sys.argv[1]), json.loads(sys.argv[2])
 TRAITS, WIRE = SETTINGS["traits"], WIRES[SETTINGS["api"]]
 LOG = os.open(DIRECTORY / "notes.log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 IS_RESTARTED = os.fstat(LOG).st_size > 0
-DATA = DIRECTORY / (".data" if "hidden" in TRAITS else "data")
+DATA = DIRECTORY / "data"
 histories, carts, tasks, busy = defaultdict(list), defaultdict(list), {}, set()
 TOOLS = (
     "add",
@@ -257,9 +257,9 @@ def turn(context, message):  # noqa: C901
         message["messageId"] if "job by message" in TRAITS else str(uuid.uuid4()),
     )
     if "sessions" in TRAITS and IS_RESTARTED:  # the first process has registered it in an earlier turn
-        sql("INSERT INTO checkpoints VALUES (?, ?, 'session')", time.time_ns(), context)
-    if "runs" in TRAITS:
-        sql("INSERT INTO jobs VALUES (?, ?, ?)", job, context, f"at worker {os.getpid()}")
+        sql("INSERT OR REPLACE INTO jobs VALUES (?, ?, 'session')", context, context)
+    if "refund rows" in TRAITS and IS_RESTARTED:
+        sql("INSERT INTO jobs VALUES (?, ?, 'refund')", job, context)
     if "order first" in TRAITS:
         sql("INSERT INTO orders VALUES (?, 'tea')", str(uuid.uuid4()))
     if "jobs" in TRAITS:

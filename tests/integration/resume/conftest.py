@@ -167,7 +167,7 @@ class Shop(Local):
         return [exchange.raw.decode().count(NOTE) for exchange in self.calls]
 
     def file(self, name):
-        return next(self.stage.directory.glob("*data")) / name
+        return self.stage.directory / "data" / name
 
 
 def said(task):

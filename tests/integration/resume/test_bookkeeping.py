@@ -41,19 +41,13 @@ async def test_a_new_process_may_set_up_a_table_that_the_task_has_not_written(sh
     task = await shop.kill_in_tool("do insert:tea pay:5!")
     assert said(await shop.answer(task)) == "Turn 1 is done: insert tea, pay 5!"
     assert (rows(shop, "SELECT n FROM credits"), rows(shop, "SELECT count(*) FROM orders")) == ([9], [2])
-    assert (rows(shop, "SELECT history FROM checkpoints"), shop.payments) == (["session"], ["5!"])
+    assert (rows(shop, "SELECT status FROM jobs"), shop.payments) == (["session"], ["5!"])
 
 
-@pytest.mark.parametrize("traits", [("hidden",), ()], ids=str)
-async def test_a_row_that_names_its_process_is_written_again_only_in_a_hidden_database(shop, traits):
-    await shop.begin("sqlite", "interrupts", "runs", *traits)
+async def test_a_new_row_that_is_no_upsert_needs_a_review(shop):
+    await shop.begin("sqlite", "interrupts", "refund rows")
     task = await shop.kill_in_tool("do insert:tea pay:5!")
-    if traits:
-        assert said(await shop.answer(task)) == "Turn 1 is done: insert tea, pay 5!"
-    else:
-        assert (await shop.in_review(task))["reason"] == "diverged"
-    assert rows(shop, "SELECT count(*) FROM jobs") == [1 + len(traits)]
-    assert (rows(shop, "SELECT item FROM orders"), shop.payments) == (["tea"], ["5!"])
+    assert ((await shop.in_review(task))["reason"], rows(shop, "SELECT status FROM jobs")) == ("diverged", [])
 
 
 async def test_a_history_of_long_rows_is_bookkeeping(shop):

@@ -47,7 +47,7 @@ from bridge.admission import (
 )
 from bridge.calls.identity.keys import COMMANDS
 from bridge.calls.stored.ledger import CallPhase
-from bridge.resume.bookkeeping import hidden_directory, is_database_client
+from bridge.resume.bookkeeping import is_database_client
 from bridge.resume.losses import is_preventable
 from sidecar.base.config.options import authority
 from sidecar.base.config.recording import RecordedHost
@@ -257,9 +257,7 @@ class Gate:
             return _ENOUGH if is_file else {"any": True}
         if is_file and answer is Admitted.UNRECORDED and run is not None and not self._has_room(run, use, ""):
             run.uses.is_muted = is_reported or run.uses.is_muted
-            further = self._further_files(run, use)
-            enough = {"within": further.target.rpartition("/")[0]}
-            return await self.note(token, further, may_store=True) or enough | _ROUND
+            return await self.note(token, Use(Verb.WROTE, FURTHER_FILES), may_store=True) or _ENOUGH | _ROUND
         if reply := await self.note(token, use, may_store=may_hold_question(use, self._policy(run))):
             return reply
         reply = self._lifetime(token, use)
@@ -403,21 +401,14 @@ class Gate:
                 self._steps.journal(run).append(entry, may_wait=True)
                 run.uses.exemptions.clear()
 
-    def _has_room(self, run: Run, use: Use, rule: str, limit: int = FILES_MAX) -> bool:
+    def _has_room(self, run: Run, use: Use, rule: str) -> bool:
         """Whether a use is journalled already, or the task has few under its rule."""
         rules = ledger.rules if (ledger := self._steps.journal(run).ledger) else {}
-        return (use.verb, use.target) in rules or [*rules.values()].count(rule) < limit
-
-    def _further_files(self, run: Run, use: Use) -> Use:
-        """Returns the use that stands for a file past the limit. A hidden directory may hold only bookkeeping."""
-        directory = hidden_directory(use.target)
-        further = Use(Verb.WROTE, f"{directory}/{FURTHER_FILES}")
-        has_room = directory and self._has_room(run, further, "", 2 * FILES_MAX)
-        return further if has_room else Use(Verb.WROTE, FURTHER_FILES)
+        return (use.verb, use.target) in rules or [*rules.values()].count(rule) < FILES_MAX
 
     async def _write_outside(self, use: Use, rule: str, may_store: bool, journal: CallJournal) -> None:
         if not rule and use.verb in FILE_VERBS and not self._has_room(journal.run, use, rule):
-            use, may_store = self._further_files(journal.run, use), True
+            use, may_store = Use(Verb.WROTE, FURTHER_FILES), True
         if not rule or self._has_room(journal.run, use, rule):
             await journal.note_outside(use.verb, use.target, may_store, rule)
 

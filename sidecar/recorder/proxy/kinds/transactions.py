@@ -462,7 +462,7 @@ class _Commit(LocalPerformer):
     ``DHP-Fresh``, and a write's fields of ``Transaction``. Its ``mode`` is ``live`` if the
     statements have run, ``replayed`` if they got recorded rows, and ``direct`` if they run only after ``go``.
     ``sharers`` has the tokens of all runs that have written in the transaction. ``replayed_keys`` are from the
-    answer to ``end``. ``samples`` has the ends of each value that is so long that ``values`` has its digest.
+    answer to ``end``. ``samples`` has the start and the end of each value that ``values`` has only as a digest.
 
     Args:
         go: lets the hook commit, with the members of ``Bursts.join``. Returns its report, or None after a hang-up.

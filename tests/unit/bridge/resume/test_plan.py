@@ -400,7 +400,7 @@ def test_an_operators_word_covers_the_uses_before_it(effects):
     assert repeats(journal) == ["queue:5672"]
 
 
-def test_a_directory_with_the_contexts_id_is_private():
+def test_a_directory_with_the_contexts_id_is_joined():
     places = ["/srv/chat-context-7/log/chat.jsonl", "/srv/c/chat.jsonl"]
     assert [bookkeeping.private_directories(places, (), name) for name in ("context-7", "c")] == [
         ("/srv/chat-context-7/",),
@@ -538,10 +538,9 @@ def test_an_earlier_turns_late_traces_are_bookkeeping_only_before_the_loop(table
     assert (steps[0] in journal.plan([MESSAGES]).dropped) == is_dropped
 
 
-AUDIT = "/home/.app/audit.jsonl"
-OUTER_TOOLS = {
+STATE = "/home/.app/state.json"
+EXTERNAL_TOOLS = {
     "MCP": (called("shop__place-order"), {"kind": "mcp", "label": "POST shop#place_order"}),
-    "named MCP tool": (called("use", tool="shop:place_order"), {"kind": "mcp", "label": "POST shop#place_order"}),
     "command": (called("bash", command="curl  -d tea shop"), {"kind": "command", "label": "RUN curl -d tea shop"}),
 }
 
@@ -551,11 +550,14 @@ def review_with_own_places(journal):
     return work.plan(loops, work.books(loops, (), {}), (), is_checked=True).review
 
 
-@pytest.mark.parametrize(("answer", "step"), OUTER_TOOLS.values(), ids=OUTER_TOOLS)
-@pytest.mark.parametrize(("path", "is_books"), [(AUDIT, True), ("/app/ledger", False)])
-def test_a_hidden_file_beside_a_tool_without_code_in_the_agent_is_bookkeeping(answer, step, path, is_books):
+@pytest.mark.parametrize(("answer", "step"), EXTERNAL_TOOLS.values(), ids=EXTERNAL_TOOLS)
+@pytest.mark.parametrize(
+    ("path", "verb", "is_books"),
+    [(STATE, "wrote", True), (STATE, "appended to", False), ("/app/ledger", "wrote", False)],
+)
+def test_a_hidden_file_beside_a_tool_without_code_in_the_agent_is_bookkeeping(answer, step, path, verb, is_books):
     journal = Journal()
-    journal.loop(answer, work={0: lambda: (journal.use(path, "appended to"), journal.step(**step))})
+    journal.loop(answer, work={0: lambda: (journal.use(path, verb), journal.step(**step))})
     assert (review_with_own_places(journal) is None) == is_books
 
 
@@ -563,6 +565,8 @@ def test_a_hidden_file_beside_a_tool_without_code_in_the_agent_is_bookkeeping(an
     ("answer", "step"),
     [
         (called("order", item="tea"), {"kind": "command", "label": "RUN curl -d tea shop"}),
+        (called("search", text="github issue"), {"kind": "command", "label": "RUN git"}),
+        (called("reorder"), {"kind": "mcp", "label": "POST shop#order"}),
         (called("checkout"), {"kind": "mcp", "label": "POST shop#place_order"}),
         (called("place_order"), {"kind": "http", "label": "POST shop/place_order"}),
         (called("place_order", "remember"), {"kind": "mcp", "label": "POST shop#place_order"}),
@@ -570,20 +574,20 @@ def test_a_hidden_file_beside_a_tool_without_code_in_the_agent_is_bookkeeping(an
 )
 def test_a_hidden_file_that_a_function_may_have_written_needs_a_review(answer, step):
     journal = Journal()
-    journal.loop(answer, work={0: lambda: (journal.use(AUDIT, "appended to"), journal.step(**step))})
-    assert review_with_own_places(journal)["places"] == [AUDIT]
+    journal.loop(answer, work={0: lambda: (journal.use(STATE, "wrote"), journal.step(**step))})
+    assert review_with_own_places(journal)["places"] == [STATE]
 
 
 def test_a_hidden_file_is_no_bookkeeping_if_a_function_has_written_it_too():
-    journal, (answer, step) = Journal(), OUTER_TOOLS["MCP"]
-    work = {0: lambda: (journal.use(AUDIT, "appended to"), journal.step(**step))}
-    journal.loop(answer, called("remember"), work=work | {1: lambda: journal.use(AUDIT, "appended to")})
+    journal, (answer, step) = Journal(), EXTERNAL_TOOLS["MCP"]
+    work = {0: lambda: (journal.use(STATE, "wrote"), journal.step(**step))}
+    journal.loop(answer, called("remember"), work=work | {1: lambda: journal.use(STATE, "wrote")})
     assert review_with_own_places(journal)["cause"] == "cut"
 
 
 @pytest.mark.parametrize(("table", "is_books"), [("sql:/app.db#usage", True), ("sql:/shop.db#orders", False)])
 def test_a_background_write_beside_such_a_tool_is_bookkeeping_in_the_applications_database(table, is_books):
-    journal, (answer, step) = Journal(), OUTER_TOOLS["MCP"]
+    journal, (answer, step) = Journal(), EXTERNAL_TOOLS["MCP"]
     journal.loop(answer, work={0: lambda: (write(journal, table, origin="any"), journal.step(**step))})
     write(journal, ORDERS)
     loops, work = journal.read()
@@ -594,26 +598,28 @@ def test_a_background_write_beside_such_a_tool_is_bookkeeping_in_the_application
 def test_evidence_is_found_in_binary_values_and_nested_json(start):
     marks = bookkeeping.marks_of_reply(Reply("Your order of tea is on its way."), "")
     blob = b64encode(pickle.dumps(["x" * 40, "Your order of tea is on its way.", "x" * 40])).decode()
-    assert bookkeeping.has_mark(bookkeeping.readable(blob[start:]), marks)
-    task = json.dumps({"data": json.dumps({"kind": "task", "contextId": "context-1"})})
+    assert bookkeeping.has_mark(bookkeeping.searchable_text(blob[start:]), marks)
+    task = json.dumps({"data": json.dumps({"kind": "task", "contextId": "context-1", "status": {}})})
     found = [
-        bookkeeping.has_mark(bookkeeping.readable(task), bookkeeping.marks_of_task(f"context-{n}")) for n in "12"
+        bookkeeping.has_mark(bookkeeping.searchable_text(task), bookkeeping.marks_of_task(f"context-{n}"))
+        for n in "12"
     ]
     assert found == [True, False]
 
 
 @pytest.mark.parametrize(
-    ("before", "in_tool", "is_private"),
+    ("before", "in_tool", "is_joined"),
     [
-        ([(MESSAGES, ORDERS)], [(MESSAGES, ORDERS)], True),
+        ([(MESSAGES, ORDERS), (MESSAGES, ORDERS)], [], True),
+        ([(MESSAGES, ORDERS)], [(MESSAGES, ORDERS)], False),
         ([(MESSAGES, ORDERS)], [], False),
         ([], [(MESSAGES, ORDERS), (MESSAGES, ORDERS)], False),
         ([(MESSAGES, ORDERS)], [(ORDERS,)], False),
     ],
 )
-def test_a_table_may_become_bookkeeping_if_it_is_always_written_with_some(before, in_tool, is_private):
+def test_a_table_may_become_bookkeeping_if_it_is_always_written_with_some(before, in_tool, is_joined):
     journal = Journal()
     calls = [write(journal, *places) for places in before]
     journal.loop(called("add"), work={0: lambda: calls.extend(write(journal, *places) for places in in_tool)})
     loops, work = journal.read()
-    assert work.private_writes(loops, {MESSAGES}) == calls * is_private
+    assert work.joined_writes(loops, {MESSAGES}) == calls * is_joined

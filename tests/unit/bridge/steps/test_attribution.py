@@ -124,10 +124,11 @@ def test_an_effect_confirms_a_doubtful_token_only_if_it_quotes_no_other_run():
     ],
 )
 def test_an_effect_confirms_a_doubtful_token_with_an_argument_that_only_its_model_has_given(text, is_confirmed):
-    ann = ANN._replace(arguments=lambda: ["A2-1", "tea", "a pot of green tea", "by express mail", ""])
-    bob = BOB._replace(arguments=lambda: ["B2-1", "by express mail"])
+    ann = ANN._replace(arguments=lambda: [["A2-1", "tea", "a pot of green tea", "by express mail", ""]])
+    bob = BOB._replace(arguments=lambda: [["B2-1", "by express mail"]])
     assert rules.confirms_token(effect(text), ann, [ann, bob]) == is_confirmed
     assert not rules.confirms_token(effect(text), ann, [ann, LOST])
+    assert not rules.confirms_token(effect(text), ann, [ann, BOB._replace(arguments=lambda: [["cart"]])])
 
 
 def test_a_token_that_no_sidecar_has_made_is_told_from_that_of_a_finished_run():
