@@ -156,15 +156,6 @@ def objects_in(value: object) -> list[dict[str, Any]]:
     return [each for each in value if isinstance(each, dict)] if isinstance(value, list) else []
 
 
-def strings_in(value: object) -> Iterator[str]:
-    """Yields the strings in a value, at any depth. The names of members are left out."""
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, dict | list | tuple):
-        for inner in value.values() if isinstance(value, dict) else value:
-            yield from strings_in(inner)
-
-
 def without_members(value: Json, *names: str) -> Json:
     """Returns a shallow copy of an object that lacks these members."""
     return {name: each for name, each in value.items() if name not in names}

@@ -21,8 +21,8 @@ from typing import Final
 
 from bridge.admission import Verb
 from bridge.jsontext import Json, object_at
-from bridge.resume.transcript import Reply, ToolCall
-from bridge.step_kinds import StepKind, database_of
+from bridge.resume.transcript import Reply
+from bridge.step_kinds import database_of
 
 Mark = Sequence[str]
 """Texts that are evidence if a write has all of them."""
@@ -40,9 +40,6 @@ _OF_LOCKS: Final = re.compile(r"[#_](?:lock|lease|heartbeat)s?\Z")
 _TEMPORARY: Final = re.compile(r"\A\.?tmp\w*\Z|\.te?mp\b")
 _HIDDEN: Final = re.compile(r"(?:/[^/]+)*?/\.(?:local/[^/]+/|config/|cache/)?[^/]+(?=/)")
 _BASE64: Final = re.compile(r"[A-Za-z0-9+/]{40,}")
-_WORD: Final = re.compile(r"[a-z\d]+")
-_CUT_LABEL_MIN: Final = 40
-"""A command's label of this length may end in the middle of a word."""
 _UPSERT: Final = re.compile(r"(?i)\bon conflict\b|\binsert or (?:ignore|replace)\b")
 _DATABASE_CLIENT: Final = re.compile(
     r"(?i)sql|postgres|pg8000|mongo|^motor$|maria|tedious|oracle|cassandra|neo4j|memcache|redis|valkey|db$"
@@ -156,25 +153,9 @@ def indexes(places: Collection[str], written: Iterable[str]) -> set[str]:
     }
 
 
-def is_whole_tool(kind: str, label: str, call: ToolCall) -> bool:
-    """Returns whether a step is the MCP tool that a tool call names, or the command that it gives."""
-    if kind == StepKind.COMMAND:
-        command = label.partition(" ")[2]
-        start = command if len(command) >= _CUT_LABEL_MIN else f"{command} "
-        return any(f"{' '.join(text.split())} ".startswith(start) for text in call.texts)
-    tool = _WORD.findall(label.partition("#")[2].lower()) if kind in (StepKind.MCP, StepKind.STDIO) else []
-    return bool(tool) and _WORD.findall(call.name.lower())[-len(tool) :] == tool
-
-
 def is_upsert(written: str) -> bool:
     """Returns whether a write leaves one row however often it is made."""
     return bool(_UPSERT.search(written))
-
-
-def hidden_directory(place: str) -> str:
-    """Returns the hidden directory above a file, or above the SQLite file of a table; "" if there is none."""
-    found = _HIDDEN.match(database_of(place) or place)
-    return found[0] if found else ""
 
 
 def shares_database(place: str, places: Iterable[str]) -> bool:
@@ -194,7 +175,7 @@ def set_up_by(directory: str, uses: Iterable[tuple[str, str]]) -> Json:
 
 def private_directories(places: Collection[str], created: Collection[str], context: str) -> tuple[str, ...]:
     """Returns the directories above a place that are hidden, were made by the task, or have its context's id."""
-    hidden = filter(None, map(hidden_directory, places))
+    hidden = [found[0] for place in places if (found := _HIDDEN.match(place))]
     has_id = len(context) >= _ID_MIN
     named = [place.partition(f"{context}/")[0] + context for place in places if has_id and f"{context}/" in place]
     private = [f"{directory}/" for directory in (*created, *hidden, *named)]

@@ -29,7 +29,6 @@ from bridge.resume import bookkeeping
 from bridge.resume.draws import renumbered
 from bridge.resume.loops import Loop, ModelCall, TaskLoops
 from bridge.resume.losses import fills_cart, only_reads
-from bridge.resume.transcript import ToolCall
 from bridge.review import PLACES_MAX
 from bridge.step_kinds import StepKind, database_of
 
@@ -115,12 +114,8 @@ class _Round:
         return self.is_finished or (self.call.reply is not None and self.call.reply.has_calls)
 
     @property
-    def tool_calls(self) -> Sequence[ToolCall]:
-        return self.call.reply.calls if self.call.reply else ()
-
-    @property
     def tools(self) -> set[str]:
-        return {call.name for call in self.tool_calls}
+        return {call.name for call in self.call.reply.calls} if self.call.reply else set()
 
     def __contains__(self, position: int) -> bool:
         return self.start < position < self.end
@@ -142,7 +137,6 @@ class _Step:
     is_settled: bool = False
     can_be_looked_up: bool = False  # as a commit to Postgres can
     sets_up: str = ""
-    label: str = ""
 
     def is_within(self, places: Collection[str]) -> bool:
         """Whether it has written only to some places, or has set up the directory of one."""
@@ -225,7 +219,7 @@ class TaskWork:
         phase, call = body["phase"], body["call"]
         if phase in (CallPhase.INTENT, CallPhase.HELD):
             is_effect = body.get("effect") in ("once", "idempotent")
-            names = ("places", "inserts", "counters", "origin", "sets_up", "label")
+            names = ("places", "inserts", "counters", "origin", "sets_up")
             members = {name: body[name] for name in names if name in body}
             self._steps[call] = _Step(body["target"], body.get("kind", ""), is_effect, **members)
             self._steps[call].is_settled = phase == CallPhase.HELD
@@ -308,61 +302,7 @@ class TaskWork:
         for call, step in self._steps.items():
             if step.inserts:
                 (by_tools if _around(call, tools) else by_others).update(step.inserts)
-        blamed = (place for call, step in self._steps.items() if call in self._blamed for place in step.places)
-        places = self.places.union(known, blamed, bookkeeping.repaired(by_tools, by_others, own_writes))
-        return places | {
-            place
-            for place in self._beside_external_tools(tools)
-            if bookkeeping.hidden_directory(place) or bookkeeping.shares_database(place, places)
-        }
-
-    def _with_local_tools(self, tools: Sequence[_Round]) -> list[_Round]:
-        """Returns those of some rounds that call a function of the agent's, and not only MCP tools or a shell."""
-        external = {
-            call.name
-            for position, number in self._asked
-            for span in _around(position, tools)
-            for call in span.tool_calls
-            if bookkeeping.is_whole_tool(self._steps[number].kind, self._steps[number].label, call)
-        }
-        return [span for span in tools if not (span.tools and span.tools <= external)]
-
-    def _beside_external_tools(self, tools: Sequence[_Round]) -> set[str]:
-        """Returns the places that were written while MCP tools or commands ran, and beside no other tool.
-
-        A place is left out if a write to it can be replayed. So is a file that has been appended to: a wrapper
-        around such a tool may keep a ledger.
-        """
-        local = self._with_local_tools(tools)
-        writes = [(at, name) for at, (verb, name) in self._uses if verb in FILE_VERBS]
-        writes += [(at, table) for at, tables in self._tables_at.items() for table in tables]
-        writes += [(call, place) for call, step in self._steps.items() for place in step.places]
-        in_rounds = {place for at, place in writes if _around(at, tools)}
-        beside_local = {place for at, place in writes if _around(at, local)}
-        replayed = {place for step in self._steps.values() if not step.origin for place in step.places}
-        appended = {name for verb, name in self._used if verb == Verb.APPENDED}
-        return in_rounds - beside_local - replayed - appended
-
-    def joined_writes(self, task: TaskLoops, places: Collection[str]) -> list[int]:
-        """Returns the transactions that become bookkeeping if a resumed run does not make them as before.
-
-        They write bookkeeping together with further tables, as with the parts of a checkpoint. Those tables are
-        written several times, never alone, never by a tool, and never by adding to a number.
-        """
-        local = self._with_local_tools([span for span in self._rounds(task) if span.orders_work])
-        steps = {call: step for call, step in self._steps.items() if step.places and not step.is_within(places)}
-
-        def is_joined(call: int) -> bool:
-            by_tool = any(call > span.call.answered_at for span in _around(call, local))
-            return not (by_tool or steps[call].counters) and any(place in places for place in steps[call].places)
-
-        def is_part(place: str) -> bool:
-            writes = [call for call, step in steps.items() if place in step.places]
-            return len(writes) > 1 and all(map(is_joined, writes))
-
-        written = dict.fromkeys(place for step in steps.values() for place in step.places)
-        parts = {*places, *filter(is_part, written)}
-        return [call for call, step in steps.items() if step.is_within(parts)]
+        return self.places.union(known, bookkeeping.repaired(by_tools, by_others, own_writes))
 
     def is_process_setup(self, tables: Collection[str]) -> bool:
         """Returns whether an upsert, which a resumed run makes before its loop, only prepares the new process.
@@ -593,12 +533,11 @@ class TaskWork:
         around = _around(position, rounds)
         finished = [span for span in around if span.is_finished]
         for span in (span for span in around if not span.is_finished and not self._is_idle(span)):
+            calls = span.call.reply.calls if span.call.reply else ()
             inner = [other for other in around if span.encloses(other.loop)]
             if any(other.encloses(span.loop) for other in finished):
                 continue  # the whole tool is skipped
-            if not (
-                len(span.tool_calls) <= 1 and any(other.is_finished or self._is_idle(other) for other in inner)
-            ):
+            if not (len(calls) <= 1 and any(other.is_finished or self._is_idle(other) for other in inner)):
                 return True
         return False
 

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from bridge.calls.content.prompts import RESULT_MEMBERS, is_tool_result, reply_of
 from bridge.calls.content.streams import decoded
-from bridge.jsontext import Json, object_at, strings_in
+from bridge.jsontext import Json, object_at
 
 SYSTEM, USER, ASSISTANT, TOOL = "system", "user", "assistant", "tool"
 PREFIX_MEMBERS: Final = ("system", "instructions", "systemInstruction", "system_instruction")
@@ -43,17 +43,9 @@ class ToolCall(NamedTuple):
     @property
     def signature(self) -> str:
         """Equal for calls of one tool with equal arguments."""
-        return json.dumps([self.name, self._parsed or {}], sort_keys=True, default=str)
-
-    @property
-    def texts(self) -> list[str]:
-        """The strings in its arguments."""
-        return [*strings_in(self._parsed)]
-
-    @property
-    def _parsed(self) -> object:
         value = self.arguments
-        return decoded(value.encode(errors="replace")) if isinstance(value, str) else value
+        parsed = decoded(value.encode(errors="replace")) if isinstance(value, str) else value
+        return json.dumps([self.name, parsed or {}], sort_keys=True, default=str)
 
 
 class Item(NamedTuple):

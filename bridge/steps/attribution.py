@@ -15,11 +15,11 @@ A rehearsal sends nothing, and soon ends. So a live run's doubtful effect waits 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
-from bridge.calls.identity.attribution import is_run_token, quoted_run, run_by_arguments
+from bridge.calls.identity.attribution import is_run_token, quoted_run
 from bridge.calls.identity.keys import Call
 from bridge.calls.services.apis import MODELS
 from bridge.steps.history import History
@@ -37,7 +37,6 @@ class Suspect(NamedTuple):
         may_send: it is active, its task is owned here, and it is no rehearsal.
         is_zombie: the sidecar has given it up.
         canceled_at: the time at which it was canceled, if the agent says that it has ended.
-        arguments: returns the texts of each of its recent tool calls that may have an effect.
     """
 
     token: str
@@ -45,7 +44,6 @@ class Suspect(NamedTuple):
     may_send: bool = True
     is_zombie: bool = False
     canceled_at: float | None = None
-    arguments: Callable[[], Sequence[Sequence[str]]] = tuple
 
 
 class Finished(NamedTuple):
@@ -104,16 +102,9 @@ def contradicts_token(call: Call, run: Suspect, active: Iterable[Suspect]) -> bo
 
 
 def confirms_token(call: Call, run: Suspect, candidates: Iterable[Suspect]) -> bool:
-    """Returns whether a call with a doubtful token holds its run's message, or else the arguments of its tool.
-
-    An effect must hold no other run's. The arguments of a run that may not send are not known.
-    """
-    suspects = [run, *(candidates if call.effect.guarded else ())]
-    if (found := _quoted(call, suspects)) is not None:
-        return found.token == run.token
-    if any(not suspect.may_send or _quoted(call, [suspect]) for suspect in suspects):
-        return False
-    return run_by_arguments({suspect.token: suspect.arguments() for suspect in suspects}, call) == run.token
+    """Returns whether a call with a doubtful token holds its run's message. An effect must hold no other's."""
+    found = _quoted(call, [run, *(candidates if call.effect.guarded else ())])
+    return found is not None and found.token == run.token
 
 
 def awaits_rehearsals(call: Call, run: Suspect, active: Iterable[Suspect]) -> bool:

@@ -1,18 +1,16 @@
-"""The evidence of which run made a call: a token in its headers, or the run's message or arguments in it."""
+"""The evidence of which run made a call: a token in its headers, or the run's message in its body."""
 
 from __future__ import annotations
 
 import re
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum, auto
 from hashlib import sha256
-from itertools import chain
 from typing import Any, Final, TypeVar
 
 from bridge.calls.identity.keys import Call
 from bridge.calls.services.apis import MODELS, Api
-from bridge.jsontext import object_at, strings_in
+from bridge.jsontext import object_at
 
 Run = TypeVar("Run")
 
@@ -31,7 +29,6 @@ _STATED = re.compile(r"(?:^|,)\s*dhp=([0-9a-f]*)")
 _STATE_MEMBERS_MAX: Final = 32
 _DISTINCTIVE_LENGTH: Final = 12
 """A shorter message, such as "yes", may occur in any text by chance."""
-_ID: Final = re.compile(r"(?=.*\d)(?=.*[A-Za-z])\S{4,}")
 
 
 def run_token(name: str, start: str = "") -> str:
@@ -143,7 +140,7 @@ def quoted_run(messages: Mapping[Run, Iterable[Mapping[str, Any]]], body: object
         messages: the A2A messages that each run was sent.
         body: the parsed body.
     """
-    strings = [each.strip() for each in strings_in(body)]
+    strings = [each.strip() for each in _strings(body)]
     text = "\0".join(strings)
     quoted = {
         run: found for run, sent in messages.items() if (found := [t for t in _texts(sent) if _has(text, t)])
@@ -152,30 +149,6 @@ def quoted_run(messages: Mapping[Run, Iterable[Mapping[str, Any]]], body: object
         return None
     [(run, found)] = quoted.items()
     return run if any(len(each) >= _DISTINCTIVE_LENGTH or each in strings for each in found) else None
-
-
-def run_by_arguments(arguments: Mapping[Run, Sequence[Sequence[str]]], call: Call) -> Run | None:
-    """Returns the only run whose model has given a tool a distinctive text that a call holds, or None.
-
-    A text that several runs share is ignored. No run is found if another has a tool call without such a text,
-    since any call may be that one's.
-
-    Args:
-        arguments: by run, the texts of each tool call.
-        call: its address and its parsed body are searched.
-    """
-    text = "\0".join(strings_in([call.address, call.body]))
-    users = Counter(value for calls in arguments.values() for value in dict.fromkeys(chain(*calls)))
-
-    def distinctive(values: Iterable[str]) -> list[str]:
-        own = (value for value in values if users[value] == 1)
-        return [value for value in own if len(value) >= _DISTINCTIVE_LENGTH or _ID.fullmatch(value)]
-
-    found = [
-        run for run, calls in arguments.items() if any(_has(text, value) for value in distinctive(chain(*calls)))
-    ]
-    others = (values for run, calls in arguments.items() if run not in found for values in calls)
-    return found[0] if len(found) == 1 and all(map(distinctive, others)) else None
 
 
 def _texts(messages: Iterable[Mapping[str, Any]]) -> Iterator[str]:
@@ -194,3 +167,11 @@ def _has(text: str, words: str) -> bool:
             return True
         at = text.find(words, at + 1)
     return False
+
+
+def _strings(value: object) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _strings(each)

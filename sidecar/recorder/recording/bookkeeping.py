@@ -17,8 +17,7 @@ from bridge.calls.stored.ledger import CallPhase
 from bridge.jsontext import object_at
 from bridge.resume import bookkeeping
 from bridge.resume.bookkeeping import Mark, has_mark, searchable_text
-from bridge.resume.losses import only_reads
-from bridge.resume.transcript import Reply, ToolCall
+from bridge.resume.transcript import Reply
 from bridge.step_kinds import database_of
 from sidecar.base.errors import StoreError
 from sidecar.base.ports import KeyValue
@@ -59,7 +58,6 @@ class RunMarks:
         self._run = run
         self._unread = deque[Callable[[], Reply | None]](maxlen=UNREAD_MAX)
         self._marks = deque[Mark](maxlen=MARKS_MAX)
-        self._calls = deque[ToolCall](maxlen=MARKS_MAX)
         self.files: dict[str, bool] = {}
         self.checked_at, self.has_ended_loop = 0.0, False
 
@@ -69,26 +67,14 @@ class RunMarks:
 
     def current(self) -> list[Mark]:
         """Returns the marks of the answers so far, of the client's last message and of the Task."""
-        self._read_answers()
-        of_task = bookkeeping.marks_of_task(self._run.conversation.context())
-        return [*self._marks, *bookkeeping.marks_of_message(self._message), *of_task]
-
-    def arguments(self) -> list[list[str]]:
-        """Returns the texts of each recent tool call that may have an effect."""
-        self._read_answers()
-        return [call.texts for call in self._calls if not only_reads(call.name)]
-
-    @property
-    def _message(self) -> Json:
-        return object_at(next(reversed(self._run.messages()), None))
-
-    def _read_answers(self) -> None:
+        message = object_at(next(reversed(self._run.messages()), None))
         for read in [*self._unread]:
             if (reply := read()) is not None:
                 self._unread.remove(read)
                 self.has_ended_loop = not reply.has_calls
-                self._marks += bookkeeping.marks_of_reply(reply, str(self._message.get("parts")))
-                self._calls += reply.calls
+                self._marks += bookkeeping.marks_of_reply(reply, str(message.get("parts")))
+        of_task = bookkeeping.marks_of_task(self._run.conversation.context())
+        return [*self._marks, *bookkeeping.marks_of_message(message), *of_task]
 
 
 class Bookkeeping:

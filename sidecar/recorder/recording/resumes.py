@@ -258,7 +258,6 @@ class RunResume:
         self._env, self._resumes, self._journal, self._history = env, resumes, journal, history
         self._run, self._loading = journal.run, asyncio.Lock()
         self.checkpoints, self.marks = CheckpointWriter(), RunMarks(journal.run)
-        self._run.conversation.arguments = self.marks.arguments
         self._requests: RunRequests | None = None
         self._rehearsed: list[int] = []
         self._starts_over = False
@@ -361,12 +360,9 @@ class RunResume:
             return False
         if loops.has_skipped_mixed_round:  # its memory may be the cause, and a further skip would hide that
             return False
-        places = await self._resumes.places(loops, work)
-        books, joined = work.bookkeeping_steps(places), work.joined_writes(loops, places)
+        books = work.bookkeeping_steps(await self._resumes.places(loops, work))
         blamed: list[int] = []
-        if self._history.resumes and unused and min(unused) in joined:
-            blamed = joined
-        elif self._history.resumes or not books:
+        if self._history.resumes or not books:
             current = requests.places.finished_rounds or work.to_blame(loops, unused)
             blamed = [call for call in current if may_skip and call not in loops.skipped]
             blamed = blamed or [call for call in books if self._history.unused_by_others(call)]  # closing writes

@@ -344,7 +344,6 @@ class RunConversation:
         sessions: looks up where the conversation may have MCP sessions. It raises the store's errors.
         previous: the task before this one in the agent's memory, or "".
         splices: returns that member of the task's ``bound`` entries; see ``bridge.resume.requests``.
-        arguments: returns the texts of each recent tool call that may have an effect.
         has_failed: the agent is ending the turn with a failure or a rejection.
         has_called_model: the run has sent a model a conversation.
         on_history: is told whether a request has the turn before a loss, and whether a splice gives it that.
@@ -363,7 +362,6 @@ class RunConversation:
     on_history: Callable[[bool, Callable[[], bool]], None] = lambda *_: None
     may_act: Callable[[str, bool], Awaitable[bool]] = _always
     may_lack_turns: Callable[[], bool] = bool
-    arguments: Callable[[], Sequence[Sequence[str]]] = tuple
     has_failed: bool = False
     has_called_model: bool = False
     _has_called: bool = False

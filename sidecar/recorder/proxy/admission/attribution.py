@@ -537,4 +537,4 @@ def _suspect(run: Run | Zombie) -> Suspect:
         canceled_at = run.canceled_at if run.ended else None
         return Suspect(run.token, run.messages, may_send=False, is_zombie=True, canceled_at=canceled_at)
     may_send = run.journal is not None and not run.journal.lost.is_set()
-    return Suspect(run.token, run.messages(), may_send, arguments=run.conversation.arguments)
+    return Suspect(run.token, run.messages(), may_send)

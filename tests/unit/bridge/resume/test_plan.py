@@ -400,7 +400,7 @@ def test_an_operators_word_covers_the_uses_before_it(effects):
     assert repeats(journal) == ["queue:5672"]
 
 
-def test_a_directory_with_the_contexts_id_is_joined():
+def test_a_directory_with_the_contexts_id_is_private():
     places = ["/srv/chat-context-7/log/chat.jsonl", "/srv/c/chat.jsonl"]
     assert [bookkeeping.private_directories(places, (), name) for name in ("context-7", "c")] == [
         ("/srv/chat-context-7/",),
@@ -538,88 +538,14 @@ def test_an_earlier_turns_late_traces_are_bookkeeping_only_before_the_loop(table
     assert (steps[0] in journal.plan([MESSAGES]).dropped) == is_dropped
 
 
-STATE = "/home/.app/state.json"
-EXTERNAL_TOOLS = {
-    "MCP": (called("shop__place-order"), {"kind": "mcp", "label": "POST shop#place_order"}),
-    "command": (called("bash", command="curl  -d tea shop"), {"kind": "command", "label": "RUN curl -d tea shop"}),
-}
-
-
-def review_with_own_places(journal):
-    loops, work = journal.read()
-    return work.plan(loops, work.books(loops, (), {}), (), is_checked=True).review
-
-
-@pytest.mark.parametrize(("answer", "step"), EXTERNAL_TOOLS.values(), ids=EXTERNAL_TOOLS)
-@pytest.mark.parametrize(
-    ("path", "verb", "is_books"),
-    [(STATE, "wrote", True), (STATE, "appended to", False), ("/app/ledger", "wrote", False)],
-)
-def test_a_hidden_file_beside_a_tool_without_code_in_the_agent_is_bookkeeping(answer, step, path, verb, is_books):
-    journal = Journal()
-    journal.loop(answer, work={0: lambda: (journal.use(path, verb), journal.step(**step))})
-    assert (review_with_own_places(journal) is None) == is_books
-
-
-@pytest.mark.parametrize(
-    ("answer", "step"),
-    [
-        (called("order", item="tea"), {"kind": "command", "label": "RUN curl -d tea shop"}),
-        (called("search", text="github issue"), {"kind": "command", "label": "RUN git"}),
-        (called("reorder"), {"kind": "mcp", "label": "POST shop#order"}),
-        (called("checkout"), {"kind": "mcp", "label": "POST shop#place_order"}),
-        (called("place_order"), {"kind": "http", "label": "POST shop/place_order"}),
-        (called("place_order", "remember"), {"kind": "mcp", "label": "POST shop#place_order"}),
-    ],
-)
-def test_a_hidden_file_that_a_function_may_have_written_needs_a_review(answer, step):
-    journal = Journal()
-    journal.loop(answer, work={0: lambda: (journal.use(STATE, "wrote"), journal.step(**step))})
-    assert review_with_own_places(journal)["places"] == [STATE]
-
-
-def test_a_hidden_file_is_no_bookkeeping_if_a_function_has_written_it_too():
-    journal, (answer, step) = Journal(), EXTERNAL_TOOLS["MCP"]
-    work = {0: lambda: (journal.use(STATE, "wrote"), journal.step(**step))}
-    journal.loop(answer, called("remember"), work=work | {1: lambda: journal.use(STATE, "wrote")})
-    assert review_with_own_places(journal)["cause"] == "cut"
-
-
-@pytest.mark.parametrize(("table", "is_books"), [("sql:/app.db#usage", True), ("sql:/shop.db#orders", False)])
-def test_a_background_write_beside_such_a_tool_is_bookkeeping_in_the_applications_database(table, is_books):
-    journal, (answer, step) = Journal(), EXTERNAL_TOOLS["MCP"]
-    journal.loop(answer, work={0: lambda: (write(journal, table, origin="any"), journal.step(**step))})
-    write(journal, ORDERS)
-    loops, work = journal.read()
-    assert work.books(loops, [MESSAGES], {}) == {MESSAGES, *[table] * is_books}
-
-
 @pytest.mark.parametrize("start", range(4))
-def test_evidence_is_found_in_binary_values_and_nested_json(start):
+def test_evidence_is_found_in_a_binary_value_wherever_its_sample_begins(start):
     marks = bookkeeping.marks_of_reply(Reply("Your order of tea is on its way."), "")
     blob = b64encode(pickle.dumps(["x" * 40, "Your order of tea is on its way.", "x" * 40])).decode()
     assert bookkeeping.has_mark(bookkeeping.searchable_text(blob[start:]), marks)
-    task = json.dumps({"data": json.dumps({"kind": "task", "contextId": "context-1", "status": {}})})
-    found = [
-        bookkeeping.has_mark(bookkeeping.searchable_text(task), bookkeeping.marks_of_task(f"context-{n}"))
-        for n in "12"
-    ]
-    assert found == [True, False]
 
 
-@pytest.mark.parametrize(
-    ("before", "in_tool", "is_joined"),
-    [
-        ([(MESSAGES, ORDERS), (MESSAGES, ORDERS)], [], True),
-        ([(MESSAGES, ORDERS)], [(MESSAGES, ORDERS)], False),
-        ([(MESSAGES, ORDERS)], [], False),
-        ([], [(MESSAGES, ORDERS), (MESSAGES, ORDERS)], False),
-        ([(MESSAGES, ORDERS)], [(ORDERS,)], False),
-    ],
-)
-def test_a_table_may_become_bookkeeping_if_it_is_always_written_with_some(before, in_tool, is_joined):
-    journal = Journal()
-    calls = [write(journal, *places) for places in before]
-    journal.loop(called("add"), work={0: lambda: calls.extend(write(journal, *places) for places in in_tool)})
-    loops, work = journal.read()
-    assert work.joined_writes(loops, {MESSAGES}) == calls * is_joined
+@pytest.mark.parametrize(("context", "is_found"), [("context-1", True), ("context-2", False)])
+def test_a_task_in_nested_json_is_evidence_only_in_its_own_conversation(context, is_found):
+    row = json.dumps({"data": json.dumps({"kind": "task", "contextId": "context-1", "status": {}})})
+    assert bookkeeping.has_mark(bookkeeping.searchable_text(row), bookkeeping.marks_of_task(context)) == is_found

@@ -110,26 +110,5 @@ def test_an_effect_confirms_a_doubtful_token_only_if_it_quotes_no_other_run():
     assert [rules.confirms_token(each(both), ANN, [ANN, BOB]) for each in (prompt, effect)] == [True, False]
 
 
-@pytest.mark.parametrize(
-    ("text", "is_confirmed"),
-    [
-        ("item A2-1", True),
-        ("a pot of green tea", True),
-        ("tea", False),
-        ("item A2-12", False),
-        ("by express mail", False),
-        ("item B2-1", False),
-        ("items A2-1 and B2-1", False),
-        ("item A2-1: the order of ann, the order of bob", False),
-    ],
-)
-def test_an_effect_confirms_a_doubtful_token_with_an_argument_that_only_its_model_has_given(text, is_confirmed):
-    ann = ANN._replace(arguments=lambda: [["A2-1", "tea", "a pot of green tea", "by express mail", ""]])
-    bob = BOB._replace(arguments=lambda: [["B2-1", "by express mail"]])
-    assert rules.confirms_token(effect(text), ann, [ann, bob]) == is_confirmed
-    assert not rules.confirms_token(effect(text), ann, [ann, LOST])
-    assert not rules.confirms_token(effect(text), ann, [ann, BOB._replace(arguments=lambda: [["cart"]])])
-
-
 def test_a_token_that_no_sidecar_has_made_is_told_from_that_of_a_finished_run():
     assert [*map(rules.doubt_of_unknown, (run_token("t/1"), "x"))] == [Doubt.FINISHED, Doubt.INVALID]
