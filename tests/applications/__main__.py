@@ -8,10 +8,13 @@ The exit status is 1 if an application fails alone, or a trial under the sidecar
 
 import argparse
 import json
+import multiprocessing
 import signal
 import sys
 import tempfile
 from contextlib import nullcontext
+from functools import partial
+from itertools import chain
 from pathlib import Path
 
 from tests.applications import containers, report, trial
@@ -37,6 +40,7 @@ def parse():
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write every trial's row to this file")
     parser.add_argument("--containers", action="store_true", help="run the sidecar by the README's compose lines")
+    parser.add_argument("--jobs", type=int, default=2, help="applications at once, without --containers (2)")
     parser.add_argument("--install", action="store_true", help="only install the applications")
     given = parser.parse_args()
     if unknown := [name for name in given.names if name not in APPLICATIONS]:
@@ -67,8 +71,27 @@ def say(text):
     sys.stdout.flush()
 
 
+def rows_of(name, given, parent, docker=None):
+    """Examines one application, and prints each row as it comes."""
+    rows = []
+    for row in examine(APPLICATIONS[name], given.way, given.at, parent / name, docker):
+        rows.append(row)
+        title = f"{row.application} {f'{row.way} {row.point}'.strip()} ({row.seconds} s): {row.summary()}"
+        details = [f"    {line[:DETAIL_WIDTH]}" for line in row.details if row.way != "retry"]
+        say("\n".join([title, *details]))
+    return rows
+
+
+def all_rows(names, given, parent):
+    if given.containers:  # the README's lines name one project
+        with containers.docker_host() as docker:
+            return [row for name in names for row in rows_of(name, given, parent, docker)]
+    with multiprocessing.get_context("fork").Pool(given.jobs) as pool:
+        return [*chain.from_iterable(pool.imap(partial(rows_of, given=given, parent=parent), names))]
+
+
 def main():
-    given, rows = parse(), []
+    given = parse()
     applications = [APPLICATIONS[name] for name in given.names or APPLICATIONS]
     for application in applications:
         application.install()
@@ -78,17 +101,8 @@ def main():
         engine.find().build()
     isolation.enter()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the trial stops its processes
-    with (
-        nullcontext(given.keep) if given.keep else tempfile.TemporaryDirectory() as parent,
-        containers.docker_host() if given.containers else nullcontext() as docker,
-    ):
-        for application in applications:
-            directory = Path(parent).resolve() / application.name
-            for row in examine(application, given.way, given.at, directory, docker):
-                rows.append(row)
-                say(f"{row.application} {f'{row.way} {row.point}'.strip()} ({row.seconds} s): {row.summary()}")
-                for line in row.details if row.way != "retry" else ():
-                    say(f"    {line[:DETAIL_WIDTH]}")
+    with nullcontext(given.keep) if given.keep else tempfile.TemporaryDirectory() as parent:
+        rows = all_rows([application.name for application in applications], given, Path(parent).resolve())
     say("\n" + report.table(rows, {application.name: application.version for application in applications}))
     if given.json:
         given.json.write_text(json.dumps([{**row._asdict(), "holds": row.holds} for row in rows], indent=1))

@@ -274,7 +274,7 @@ class _Trial:
         for view in self._views():
             handoff = self.served.handoff(view.task_id)
             self._outcome.verdicts.append(self.served.protection(view.task_id)["verdict"])
-            self._outcome.forgotten += "forgotten" in handoff.bound
+            self._outcome.forgotten += "forgotten" in (handoff.bound or {})
             if view.state == "review":
                 self._outcome.reviews.append(str(handoff.review))
             if view.state == "review" or handoff.attempts > 1:
