@@ -22,6 +22,7 @@ from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from bridge.protection import PROTECTED, Protection
+from bridge.step_kinds import StepKind
 from bridge.steps.attribution import REFUSED_KEY
 from sidecar.base.util.command_line import BOLD, counted, visible
 from sidecar.ops import inspect
@@ -253,12 +254,14 @@ def _is_paid(row: CallRow) -> bool:
 def _totals(rows: Sequence[CallRow]) -> str:
     """Returns the numbers of some calls by their kind, with the usage of the models; "" if there are none."""
     models = [each for each in rows if each.is_model]
-    effects = sum(each.is_effect and not each.is_model for each in rows)
-    others = len(rows) - len(models) - effects
+    commands = sum(row.kind is StepKind.COMMAND for row in rows)  # their requests have rows of their own
+    effects = sum(row.is_effect and not row.is_model and row.kind is not StepKind.COMMAND for row in rows)
+    others = len(rows) - len(models) - commands - effects
     parts = (
         (len(models), f"{counted(len(models), 'model call')} ({_usage(models)})"),
+        (commands, counted(commands, "command")),
         (effects, counted(effects, "effect")),
-        (others, counted(others, "other call" if models or effects else "call")),
+        (others, counted(others, "other call" if others < len(rows) else "call")),
     )
     return ", ".join(text for number, text in parts if number)
 

@@ -6,8 +6,10 @@ import pytest
 
 from sidecar.testing.processes import wait_for
 from tests.integration.commands.conftest import NODE, PYTHON, observed
+from tests.integration.conversations.test_show import in_terminal
 from tests.integration.support import commands
 from tests.integration.support.puppet import command
+from tests.integration.support.users import needs_curl
 
 TRAPS = "trap 'echo caught; exit 7' TERM; echo ready; while :; do sleep 0.02; done 2>/dev/null"
 HABITS = {
@@ -190,3 +192,11 @@ async def test_an_ordered_command_that_cannot_be_recorded_is_not_run_again_unask
 
     assert "that the sidecar has not seen" in (await bench.review())["detail"]
     assert bench.count("pushed") == 1
+
+
+@needs_curl
+async def test_show_counts_a_commands_request_as_one_effect(bench):
+    await bench.start(workspace=False)
+    await bench.send({"sh": f"curl -sd x {bench.url}/issues"})
+    await bench.results()
+    assert "1 command, 1 effect\n" in await in_terminal("show", bench.task, "--store", bench.stage.store_url)
