@@ -101,17 +101,13 @@ class Rules(NamedTuple):
         return found
 
     def _masked(self, text: str) -> str:
-        for mask in (*self.masks, *_FRESH):
-            text = mask.sub("…", text)
-        return text
+        return _masked(text, (*self.masks, *_FRESH))
 
     def _excuse(self, place: Place, change: Change) -> str:
         if is_declared(place.path, self.repeatable):
             return "declared repeatable"
-        if covers_file(self.books, place.path) or place_of(DATABASES + place.path, place.table) in self.books:
+        if is_bookkeeping(self.books, place.path) or place_of(DATABASES + place.path, place.table) in self.books:
             return "the agent's bookkeeping, which a resume writes again"
-        if f"{place.path}/".startswith(private_directories(self.books, (), "")):
-            return "in a hidden directory with the agent's bookkeeping"
         if place.table and place.path in self.sessions:
             return "a framework's session store, which keeps traces of a rewind"
         if _CODING_AGENT.search(place.path):
@@ -120,6 +116,22 @@ class Rules(NamedTuple):
         if is_text and _LOG.search(place.path):  # a database may call its data a log too
             return "taken for a log"
         return "taken for a cache" if "/.cache/" in place.path else ""
+
+
+def is_bookkeeping(books: Collection[str], path: str) -> bool:
+    """Returns whether a file is bookkeeping, or in a hidden directory with some.
+
+    Random parts of names do not count: each run may have its own file, and a kill may precede its evidence.
+    """
+    places = {_masked(place, _FRESH) for place in books}
+    is_private = f"{path}/".startswith(private_directories(books, (), ""))
+    return is_private or covers_file(places, _masked(path, _FRESH))
+
+
+def _masked(text: str, masks: Sequence[re.Pattern[str]]) -> str:
+    for mask in masks:
+        text = mask.sub("…", text)
+    return text
 
 
 def varies_alike(killed: Counter[str], first: Counter[str], second: Counter[str]) -> bool:

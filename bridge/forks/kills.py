@@ -21,9 +21,9 @@ from bridge.calls.identity.keys import Call, Effect, differences, outline
 from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.ledger import CallPhase
 from bridge.calls.stored.requests import StoredRequest
+from bridge.forks.changes import is_bookkeeping
 from bridge.forks.regression import Comparison, Expected, Match
 from bridge.jsontext import object_at
-from bridge.resume.bookkeeping import covers_file, private_directories
 from bridge.resume.transcript import TOOL_MEMBERS
 from bridge.step_kinds import StepKind, database_of
 from bridge.steps import warm_up
@@ -310,11 +310,7 @@ def repeated_by(plan: Mapping[str, Any] | None, uses: Iterable[tuple[str, str]])
         return [*uses]
     if "review" in plan:
         return [use for use in uses if use[1] in plan["review"]["places"]]
-    books = plan.get("places", ())
-    private = private_directories(books, (), "")
-    return [
-        use for use in uses if "repeats" in plan and not (covers_file(books, use[1]) or use[1].startswith(private))
-    ]
+    return [use for use in uses if "repeats" in plan and not is_bookkeeping(plan.get("places", ()), use[1])]
 
 
 def faults_of(uses: Iterable[tuple[str, str]], language: str = PYTHON) -> list[Fault]:

@@ -240,8 +240,8 @@ class KillTrial(Trial):
             self.points += (Point(len(self.asked) - 1, Moment.STEP, at) for at in made)
         self.books.update(fork.calls.books if fork.calls else ())
         if resumed := fork.calls and fork.calls.resumed:
-            self.cost.is_resumed, self.uses = True, repeated_by(resumed, self.uses)
             self.books.update(resumed.get("places", ()))
+            self.cost.is_resumed, self.uses = True, repeated_by({**resumed, "places": self.books}, self.uses)
             comparison.forget({*resumed.get("dropped", ()), *resumed.get("waived", ())})
         if notice := (fork.bound or {}).get("forgotten"):
             self.forgotten = re.sub(r"^task [\w-]+", "an earlier task", notice.get("obstacle") or notice["reason"])

@@ -1,5 +1,6 @@
 """Which differences between the files of a killed and an unkilled run count."""
 
+import uuid
 from collections import Counter
 
 import pytest
@@ -56,4 +57,12 @@ def test_the_bookkeeping_of_a_resume_does_not_count():
 def test_a_file_beside_the_bookkeeping_counts_unless_their_directory_is_hidden(directory, is_excused):
     killed = {Place(f"{directory}/index"): Change("", Counter(["again"]), Counter())}
     [difference] = Rules(books={f"{directory}/history.jsonl"}).differences(killed, [{}])
+    assert bool(difference.excuse) == is_excused
+
+
+@pytest.mark.parametrize(("name", "is_excused"), [("tasks/{}.jsonl", True), ("orders/{}.jsonl", False)])
+def test_a_file_that_each_run_names_at_random_is_bookkeeping_if_one_run_has_shown_that(name, is_excused):
+    shown, killed, control = (f"/data/{name}".format(uuid.UUID(int=number)) for number in range(3))
+    rules = Rules(books={shown.replace("orders", "tasks")})
+    [difference] = rules.differences(run("start", killed), [run("start|answer", control)])
     assert bool(difference.excuse) == is_excused
