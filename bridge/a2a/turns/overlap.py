@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+from bridge.a2a.protocol.dialect import WORKING
 from bridge.jsontext import Json, write
 
 WINDOW = 16 << 10
@@ -74,7 +75,10 @@ class OverlapFilter:
                 return False  # an empty chunk proves nothing about the overlap
             found = self._holds(update, chunk)
         else:
-            found = self._is_known_status((event.get("statusUpdate") or {}).get("status") or {})
+            update = event.get("statusUpdate") or {}
+            found = self._is_known_status(update.get("status") or {})
+            if found and _only_says_working(update):
+                return False  # a repeat does no harm, and some servers send one to every subscriber
         self.overlap_ended = not found
         return found
 
@@ -91,6 +95,11 @@ class OverlapFilter:
         if message:
             return message.get("messageId") in self._earlier_message_ids
         return status.get("state") == self._status.get("state") and not self._status.get("message")
+
+
+def _only_says_working(update: Json) -> bool:
+    status = update.get("status") or {}
+    return status.get("state") == WORKING and not (status.get("message") or update.get("metadata"))
 
 
 def _artifacts(task: Json) -> dict[str, str]:

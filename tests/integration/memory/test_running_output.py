@@ -125,8 +125,9 @@ async def takes_a_message_and_a_cancel(stage: Stage, at: SidecarProcess, task_id
     later["message"]["taskId"] = task_id
     await call(stage, at, "SendMessage", later)
     canceled = await call(stage, at, "CancelTask", {"id": task_id})
-    assert (canceled["status"]["state"], output_of(canceled)) == (CANCELED, ["noted", *output])
-    assert canceled["history"][1]["messageId"] == later["message"]["messageId"]
+    assert (canceled["status"]["state"], output_of(canceled)) == (CANCELED, output)  # the agent's own answer
+    journalled = b"".join(entry.body or b"" for entry in await stage.journal(task_id))
+    assert all(text.encode() in journalled for text in (later["message"]["messageId"], '"noted"'))
 
 
 @pytest.mark.parametrize("shape", matrix(["chunks", "one event", "statuses", "polled"]))

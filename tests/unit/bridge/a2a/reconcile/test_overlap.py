@@ -45,6 +45,13 @@ def test_events_that_the_first_task_may_contain_are_dropped(event: Json, taken: 
     assert safe(held(ONE), first, event) == taken
 
 
+def test_a_status_that_only_says_working_keeps_the_subscription_and_proves_nothing() -> None:
+    working, repeat = status("WORKING"), art("a", "two ", append=True)
+    assert safe(held(ONE), held(TWO), working, repeat) == 1
+    working["statusUpdate"]["metadata"] = {"checkpoint": 1}
+    assert safe(held(ONE), held(TWO), working) == 0
+
+
 @pytest.mark.parametrize("length", [WINDOW // 2, 3 * WINDOW])
 def test_a_repeat_is_found_although_only_excerpts_of_a_large_artifact_are_kept(length: int) -> None:
     texts = [f"<{number}>".center(length, str(number)) for number in range(8)]
