@@ -598,6 +598,8 @@ class RecoveryScanner:
             seen = replace(seen, has_slot=self._has_slot(row, handoff, context, dequeues=dequeues))
             decision = self.crash_guard.review(decide(handoff, seen, self._limits), handoff, entries)
             decision = Enqueue(home) if home and isinstance(decision, Resume) else decision
+            if isinstance(decision, Reattach) and self._is_counting_runs:
+                decision = Wait("no_slot")
         else:
             self._note_stranded(group)
         self._keep_slot(row, handoff, context, decision)
@@ -619,6 +621,11 @@ class RecoveryScanner:
                 await self._claim(row, known, decision, since)
             elif (owner := await self._ownership.own(row.task, self._reason(row))) is not None:
                 await owner.abort(FAILED, notices.UNVERIFIED)
+
+    @property
+    def _is_counting_runs(self) -> bool:
+        """Whether ``Survivors`` has yet to find an earlier process's runs. It skips the tasks that are claimed."""
+        return not self._slots.is_counted and self._agent.link.ready and not self._env.config.observes
 
     def _has_slot(self, row: HandoffRow, handoff: Handoff, context: str, *, dequeues: bool) -> bool:
         depth = depth_of(handoff.dispatched)
