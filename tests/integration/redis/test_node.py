@@ -7,10 +7,12 @@ from pathlib import Path
 import pytest
 
 from bridge.advice import OWN_QUEUE
+from bridge.protection import PROTECTED
 from bridge.steps.kinds import redis as rules
 from sidecar.testing.processes import wait_for
 from tests.frameworks.environments import node_modules
 from tests.integration.local.conftest import AGENT, SLOW_S
+from tests.integration.redis.test_python import verdicts_of
 from tests.matrix import matrix
 
 PASSWORD = "hunter2-correct-horse"
@@ -276,3 +278,8 @@ async def test_a_restart_that_loses_a_write_needs_a_review(local, server, shop):
 
     assert (await local.review(task))["use"] == rules.MOVED
     assert not shop.seen
+
+
+async def test_a_clients_own_traffic_is_not_charged_to_the_first_tasks(local, server):
+    await start(local, preload_of(local, server, server.url) + "setInterval(() => shared.ping(), 1);")
+    assert await verdicts_of(local, [local.send("return 1;") for _ in range(8)]) == {PROTECTED}

@@ -6,6 +6,7 @@ import subprocess
 import pytest
 
 from bridge.advice import OWN_QUEUE
+from bridge.protection import PROTECTED, Protection
 from bridge.steps.kinds import redis as rules
 from sidecar.testing.processes import wait_for
 from tests.frameworks.environments import python_of
@@ -301,3 +302,26 @@ async def test_a_celery_job_runs_once(local, server, shop):
             assert (await local.result(task), server("GET", "n"), payments(shop)) == ("1", "1", ["job"])
         finally:
             worker.send_signal(signal.SIGKILL)
+
+
+HEARTBEAT = """
+    import redis, threading
+
+    def beat(client=redis.Redis.from_url(%r)):
+        while client.ping():
+            time.sleep(0.001)
+
+    threading.Thread(target=beat, daemon=True).start()
+"""
+
+
+async def verdicts_of(local, tasks):
+    for seen in tasks:
+        await local.result(seen)
+    return {Protection.of(await local.stage.handoff(seen.task_id)).verdict for seen in tasks}
+
+
+async def test_a_clients_own_traffic_is_not_charged_to_the_first_tasks(local, server):
+    agent = agent_with(local.stage.directory, HEARTBEAT % server.url)
+    await local.start([python_of("redis"), agent[1]])
+    assert await verdicts_of(local, [local.send("result = 1") for _ in range(8)]) == {PROTECTED}

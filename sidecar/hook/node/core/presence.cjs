@@ -55,14 +55,14 @@ function onMessage(run) {
 
 /** Names this process to the system check. If that fails, `show` says that there was no check. */
 async function introduce(run) {
+  await reports.sendClaims().catch(() => {}); // first, since the check begins at once
   try {
     const query = new URLSearchParams({ serves: process.pid, namespace: readlinkSync('/proc/self/ns/pid') });
     await proxy.ask(`/.dhp/local?${query}`, run.token);
   } catch {
     // this is not Linux, or the sidecar is down
   }
-  await reports.sendClaims().catch(() => {});
-  reports.onMessage(); // not earlier, or a recorded database's connection would count as an unrecorded use
+  reports.onMessage(); // after the claims, or a recorded database's connection would count as an unrecorded use
 }
 
 /** Reports a new driver for all runs that are at work, since any of them may use it. */

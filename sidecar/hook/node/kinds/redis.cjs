@@ -14,7 +14,7 @@ const fresh = require('./fresh.cjs');
 const { noteLoads } = require('../core/own_writes.cjs');
 const { guarded } = require('../core/patching.cjs');
 const proxy = require('../core/proxy.cjs');
-const { beforeUse } = require('../core/reports.cjs');
+const { beforeUse, claim } = require('../core/reports.cjs');
 const runs = require('../core/runs.cjs');
 
 /** @typedef {(string | Buffer)[]} Command */
@@ -179,6 +179,7 @@ class Connection {
     this.#driver = driver;
     runs.polls.haveNoRun = true;
     this.isRecorded = Boolean(path) || proxy.records(this.#server);
+    if (this.isRecorded && !path) claim(this.#target); // the system check also sees the client's own traffic
   }
 
   get #target() {

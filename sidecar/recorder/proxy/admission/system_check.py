@@ -80,6 +80,7 @@ class SystemCheck:
         self._reports = BoundedDict[str, _Report](REPORTS_MAX)
         self.databases = BoundedDict[str, None](SERVERS_MAX)
         self._claims = BoundedDict[str, None](REPORTS_MAX)
+        self._watched = BoundedDict[str, None](SERVERS_MAX)  # an adapter reports each use of these that counts
         self._earlier_uses = BoundedDict[Use, None](SERVERS_MAX)  # unexplained, and invisible after a kill
         self._runs: set[Run] = set()
         self._running = Counter[StepKind]()
@@ -108,8 +109,8 @@ class SystemCheck:
         """Returns whether a process has received a run's message."""
         return any(pid == each for each, _ in self._servers)
 
-    async def note_server(self, pid: int, namespace: str, run: Run | None) -> bool:
-        """Notes a process that is about to work on a run's message. Returns whether it is new."""
+    async def note_server(self, pid: int, namespace: str, run: Run | None) -> None:
+        """Notes a process that is about to work on a run's message."""
         if is_new := (pid, namespace) not in self._servers:
             self._servers[pid, namespace], self._lacks_hook = None, False
             self._foreign_programs.clear()  # a process that has died has reported no end
@@ -117,7 +118,6 @@ class SystemCheck:
             self._runs -= {run}
             await (self.look() if run is None else self.watch(run))
             self._sees_agent = True  # even if that look has failed
-        return is_new
 
     async def note_foreign_programs(self, token: str, *, have_ended: bool) -> None:
         """Notes that a foreign request starts programs. They are treated as a command is."""
@@ -125,8 +125,9 @@ class SystemCheck:
         (self._foreign_programs.discard if have_ended else self._foreign_programs.add)(token)
 
     def note_claim(self, target: str) -> None:
-        """Notes a database that an adapter covers, in whichever run it is used."""
-        self._claims[_key(target)] = None
+        """Notes a database that an adapter covers, in whichever run it is used. An address excuses no report."""
+        is_address = not (database_of(target) or _is_unix(target))
+        (self._watched if is_address else self._claims)[_key(target)] = None
 
     def is_claimed(self, address: str) -> bool:
         """Returns whether an adapter covers the connections to an address. A database's name is no address."""
@@ -300,7 +301,8 @@ class SystemCheck:
         for address in found.addresses:
             reports = [self._reports[each] for each in _keys(address) if each in self._reports]
             is_unix = _is_unix(address)
-            if not (self.is_claimed(address) or any(is_unix or self._is_current(each) for each in reports)):
+            is_covered = self.is_claimed(address) or not self._watched.keys().isdisjoint(_keys(address))
+            if not (is_covered or any(is_unix or self._is_current(each) for each in reports)):
                 yield Use(Verb.USED, address, (Fact.SEEN, Fact.NO_RUN))
 
     def _continued(self, found: Findings, runs: set[Run]) -> dict[Run, list[Use]]:

@@ -16,6 +16,7 @@ from ..drawn import caches
 from ..interfaces import require
 from ..lazy import TYPE_CHECKING, Any, Function, Lazy
 from ..patching import finish, wrap
+from ..uses import reports
 from ..work import foreign
 
 if TYPE_CHECKING:
@@ -42,6 +43,8 @@ class _State:
         self.watched: list[Any] | None = None
         self.is_in_multi = False
         self.user: object = self
+        if self.server and not self.server.startswith("/"):
+            reports.claim(self.server)  # the system check also sees the client's own traffic
 
     def sending(self) -> Any:
         """Returns the block in which the client sends. After a round's first, the other adapters can skip it."""

@@ -32,10 +32,10 @@ def on_message(run: runs.Run) -> None:
 
 def _introduce(run: runs.Run) -> None:
     """Names this process to the system check."""
+    reports.send_claims()  # first, since the check begins at once
     try:
         namespace = posix.readlink("/proc/self/ns/pid")
-        if b'"new"' in proxy.notify("local", "serves", str(os.getpid()), run.token, namespace=namespace):
-            reports.send_claims()
+        proxy.notify("local", "serves", str(os.getpid()), run.token, namespace=namespace)
     except OSError:  # ``show`` then says that there was no check
         pass
 
