@@ -159,7 +159,7 @@ class Shop(Local):
     def calls(self):
         """The model calls of loops. None may have been refused."""
         assert not self.model.refusals
-        return [exchange for exchange in self.model.log if exchange.transcript.tools]
+        return [exchange for exchange in self.model.log if exchange.transcript and exchange.transcript.tools]
 
     @property
     def notes(self):

@@ -110,7 +110,7 @@ async def test_the_limit_refuses_new_work_only_and_the_wal_shrinks_after_a_long_
         await stage.ready()
         with closing(sqlite3.connect(stage.store, isolation_level=None)) as reader:
             reader.executescript("BEGIN; SELECT count(*) FROM entries")
-            large = await stage.rpc(sidecar, "SendMessage", message("beyond 220"), 120)  # it began below the limit
+            large = await stage.rpc(sidecar, "SendMessage", message("beyond 450"), 120)  # it began below the limit
             assert large["task"]["status"]["state"] == COMPLETED
             await reaches(stage, sidecar, "wal_bytes", 16 * MIB, 64 * MIB)
             assert any("WARN" in line.upper() and "write-ahead log" in line for line in sidecar.lines())
