@@ -226,16 +226,20 @@ class TaskQueries:
     async def locate(self, public: str, caller: Caller) -> str:
         """Returns the journal that shows a task under this id at the caller's endpoint; "" if there is none."""
         store = self._store
+
+        async def find() -> TaskView | None:
+            return await store.view(await journal_of(store, public))
+
         try:
-            task = await store.once_started(lambda: journal_of(store, public))
+            view = await store.once_started(find)
         except StoreUnavailable:
-            if await store.view(task := public) is None:  # a replica that is cut off still serves what it has
+            if (view := await store.view(public)) is None:  # a replica that is cut off still serves what it has
                 raise
-        if (view := await store.view(task)) is None:
+        if view is None:
             return ""
         is_elsewhere = view.tenant != caller.tenant and own_tenant(view.tenant) == own_tenant(caller.tenant)
-        is_task = view.listed or view.state not in FINAL or await self.moved_to(task)
-        return task if is_task and not is_elsewhere else ""
+        is_task = view.listed or view.state not in FINAL or await self.moved_to(view.task_id)
+        return view.task_id if is_task and not is_elsewhere else ""
 
     async def moved_to(self, task: str) -> str:
         """Returns the task to which this one's first message was redirected, or "". It checks no access."""
