@@ -217,7 +217,7 @@ class Rig:
         return first["result"].get("task", first["result"])["id"]
 
     def _state(self, task):
-        return self._journals.view(task).state
+        return self._journals.view(self._journals.journal_of(task)).state
 
     def _kill_at(self, point, task):
         """Returns whether the job has reached the point, and the victim was there."""
@@ -258,7 +258,7 @@ class Rig:
         return family
 
     def _row(self, job, task, is_killed):
-        state, entries = self._state(task), self._journals.entries(task)
+        state, entries = self._state(task), self._journals.entries(self._journals.journal_of(task))
         reviews = [json.loads(each.body) for each in entries if each.kind is Kind.REVIEW]
         # The sidecar's death may cost the step in flight: its model call, its commit, or a review.
         may_lose_step = is_killed and self._victim in ("all", "host")
