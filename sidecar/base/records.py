@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -385,12 +386,21 @@ class RenewalResult(StrEnum):
     FENCED = "fenced"  # a newer session of this name exists, or this one was released
 
 
+FINDS_AGENT_IDS = "0a070a07"
+"""Ends the nonce of a session that finds a task by its agent's id, which release 0.6.0 cannot do."""
+
+
+def new_session() -> str:
+    """Returns a boot nonce: 16 bytes in hex."""
+    return secrets.token_hex(12) + FINDS_AGENT_IDS
+
+
 @dataclass(frozen=True, slots=True)
 class Session:
     """A registered session.
 
     Attributes:
-        session: boot nonce: 16 random bytes in hex.
+        session: from ``new_session``.
         name: the sidecar's name, unique in the store.
         boot: counts the sessions of this name.
     """

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import secrets
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -17,7 +16,7 @@ from bridge.consensus.session import Renewal, SessionTable
 from bridge.consensus.voterset import Voters, all_voters, has_majority
 from sidecar.base.errors import PeerUnavailable, StoreError
 from sidecar.base.ports import RemoteVoter, VoterKeyValue
-from sidecar.base.records import RenewalResult, Session, SessionCard, SessionRow
+from sidecar.base.records import RenewalResult, Session, SessionCard, SessionRow, new_session
 from sidecar.base.util.background import cancel_all, spawn
 
 log = logging.getLogger(__name__)
@@ -304,7 +303,7 @@ class ClusterSessions:
         await self._key_value.put_value(INCARNATION, str(incarnation))
         if stored_voter != self._key_value.voter_id:
             await self._key_value.put_value(INCARNATION_OF, self._key_value.voter_id)
-        session = secrets.token_hex(16)
+        session = new_session()
         self._renewal = rules.Renewal(name, incarnation, session)
         self._own = rules.OwnSession(session, self._table.ttl_ms, self._table.margin_ms)
         self.card = SessionCard(

@@ -24,7 +24,7 @@ from bridge.lifecycle.public_ids import named_in, namings
 from bridge.lifecycle.states import FINAL, State
 from sidecar.base.errors import StoreError, StoreUnavailable
 from sidecar.base.ports import EntryReader, TaskCatalog
-from sidecar.base.records import Caller, Json, KeyRow
+from sidecar.base.records import FINDS_AGENT_IDS, Caller, Json, KeyRow
 from sidecar.base.telemetry.context import note_public_id
 from sidecar.base.util.caches import BoundedDict
 from sidecar.runtime.environment import Environment
@@ -173,6 +173,9 @@ class TaskNames:
             return False
         self._taken[key] = None
         try:
+            serving = (row for row in self._peers.alive(await self._peers.recent()) if row.url)
+            if not all(row.session.endswith(FINDS_AGENT_IDS) for row in serving):
+                return False  # in a rolling upgrade, a client may ask an older sidecar for this task
             if len(task) < UNIQUE_ID_CHARACTERS and not await self._is_alone():
                 return False  # another sidecar's agent may count its tasks too, and be at the same number
             if await self._store.own_keys(key):  # a host that is stalled must not delay every new task

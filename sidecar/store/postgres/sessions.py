@@ -10,14 +10,13 @@ failed over, and after this process could not reach it (``bridge.consensus.lease
 
 from __future__ import annotations
 
-import secrets
 import time
 from typing import Any
 
 from bridge.consensus.lease import Evidence, Lease, age_after_outage, may_claim
 from sidecar.base.errors import StoreError
 from sidecar.base.failpoints import reach
-from sidecar.base.records import RenewalResult, Session, SessionRow
+from sidecar.base.records import RenewalResult, Session, SessionRow, new_session
 from sidecar.store.postgres.connection import Database, Row
 from sidecar.store.postgres.statements import SCHEMA, Statement
 
@@ -74,7 +73,7 @@ class SessionTable:
 
     def register(self, name: str, *, group: str = "", role: str = "", url: str = "") -> Session:
         """Starts a session and fences all older sessions of the same name."""
-        session, ((boot,),) = secrets.token_hex(16), self._run(_NEXT_BOOT, name=name)
+        session, ((boot,),) = new_session(), self._run(_NEXT_BOOT, name=name)
         self._own_sessions[session] = {"name": name, "boot": boot, "group": group, "role": role, "url": url}
         self.renew(session, ready=False)
         return Session(session, name, boot)

@@ -6,7 +6,6 @@ their own thread and database, so a busy journal cannot make a healthy owner loo
 
 from __future__ import annotations
 
-import secrets
 import sqlite3
 import threading
 from contextlib import suppress
@@ -15,7 +14,7 @@ from typing import Any
 
 from bridge.consensus.lease import LEASE_MARGIN_MS, LEASE_TTL_MS, Lease, may_claim
 from sidecar.base.failpoints import reach
-from sidecar.base.records import RenewalResult, Session, SessionRow
+from sidecar.base.records import RenewalResult, Session, SessionRow, new_session
 from sidecar.base.util.files import on_failure
 from sidecar.base.util.host import boot_id, stat_file, uptime_ms
 from sidecar.store.sqlite import wal
@@ -118,7 +117,7 @@ class SessionFile:
         Raises:
             StoreError: the session was not registered.
         """
-        session, described = secrets.token_hex(16), (group, role, url, address)
+        session, described = new_session(), (group, role, url, address)
         with translate_errors(f"registering {name!r} in {self._path}"):
             self.locks.hold(session)
             with on_failure(lambda: self.locks.let_go(session)), self._mutex:
