@@ -78,7 +78,7 @@ class Rig:
         self._agent, self._command, self._directory = agent, command, directory
         self._victim, self._conversations = victim, conversations
         self._workspace = str(directory / "work" / ("{context}" if conversations > 1 else "repository"))
-        self._jobs, self._target, self._point = {}, None, None
+        self._jobs, self._streams, self._target, self._point = {}, {}, None, None
         self._reached, self._killed = threading.Event(), threading.Event()
         with ExitStack() as stack:
             self._model = stack.enter_context(
@@ -155,7 +155,7 @@ class Rig:
 
     def _tested(self, job, task, count):
         """Returns the exit status of ``test --kill``, and the faults. It must reach neither model nor tracker."""
-        answer = self._call("GetTask", "tasks/get", {"id": task})
+        answer = self._shown(job, task)
         before = len(job.paid), job.counts(), job.faults(answer)
         done = self._served.test_kills(task, "--kills", count, "--secret-key-file", self._directory / "key")
         (self._directory / "tested").write_text(done.stdout + done.stderr)
@@ -205,6 +205,7 @@ class Rig:
         message |= {"messageId": job.name, "contextId": job.name}
         message["metadata"] = filled(self._agent.metadata, workspace=job.workspace)
         request, lines = self._request("SendStreamingMessage", "message/stream", {"message": message}), []
+        self._streams[job.name] = lines
 
         def listen():
             with suppress(httpx.TransportError), httpx.stream(**request, trust_env=False, timeout=None) as answer:
@@ -215,6 +216,10 @@ class Rig:
         first = json.loads(lines[0].removeprefix("data:"))
         assert "result" in first, first
         return first["result"].get("task", first["result"])["id"]
+
+    def _shown(self, job, task):
+        """Returns what a client has of a task. Gemini CLI's own Task has no history, so the stream counts too."""
+        return "\n".join([self._call("GetTask", "tasks/get", {"id": task}), *self._streams[job.name]])
 
     def _state(self, task):
         return self._journals.view(self._journals.journal_of(task)).state
@@ -271,7 +276,7 @@ class Rig:
                 faults.append(f"review of {steps}: {reviews[-1].get('detail', '')[:200]}")
             faults += [f"{count} {name}" for name, count in job.counts().items() if count > 1]
         elif state == self._agent.ends_in:
-            faults += job.faults(self._call("GetTask", "tasks/get", {"id": task}))
+            faults += job.faults(self._shown(job, task))
             faults += ["a commit is displaced"] * (job.displaced_commits() > may_lose_step)
         else:
             faults.append(f"it stopped at {job.paid[-1:]}")
