@@ -46,6 +46,10 @@ class Environment:
         """Whether a keeper reports each end of the agent, and lets no run outlast its sidecar."""
         return self.config.has_keeper and not self.agent_side.is_unattached
 
+    def may_record(self, target: str) -> bool:
+        """Returns whether a re-run's calls to a target may be recorded. A gateway leaves the run to others."""
+        return self.config.gateway or self.config.records(target)
+
     def may_repeat(self, handoff: Handoff) -> bool:
         """Returns whether a task may be rerun: its first message is known and this is not observe mode."""
         is_whole = handoff.calls is None or not handoff.calls.is_copying  # a kill may have cut a fork short

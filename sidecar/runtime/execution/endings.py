@@ -190,7 +190,7 @@ class RunFinisher:
         """Asks all that stands in the way of a new run. An operator who may accept the output needs none."""
         env, handoff, reviews = self._env, self._journal.handoff, [first]
         if not doubts_only_output(first):
-            of_calls = handoff.calls.review(records=env.config.records) if handoff.calls else None
+            of_calls = handoff.calls.review(records=env.may_record) if handoff.calls else None
             reviews += [of_calls, *self.foreseen, env.review_of_unrecorded(handoff)]
             if doubt := env.doubt_of(handoff):
                 reviews.append(doubt_entry(doubt)["review"])

@@ -70,7 +70,7 @@ class LiveFacts:
 
     def has_unsettled_calls(self, *, rerun: bool) -> bool:
         calls = self._handoff.calls
-        if calls is not None and calls.review(rerun=rerun, records=self._env.config.records) is not None:
+        if calls is not None and calls.review(rerun=rerun, records=self._env.may_record) is not None:
             return True
         is_decided = self._operations.relay.journal.bound_ahead  # by the sweep, before it bound the new run
         return rerun and not is_decided and self._env.review_of_unrecorded(self._handoff) is not None
