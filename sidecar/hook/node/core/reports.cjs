@@ -158,7 +158,7 @@ function claim(target) {
   if (runs.hasServed()) proxy.askNow(claimPath(target));
 }
 
-/** Sends all claims, before this process serves its first message. */
+/** Sends all claims to a sidecar that is new to this process. */
 const sendClaims = () => Promise.all([...claims].map((target) => proxy.ask(claimPath(target))));
 
 module.exports = { answersOf, beforeUse, beginRound, callers, claim, onMessage, report, sendClaims, temporary, temporaryRoot };

@@ -6,7 +6,7 @@ import os
 
 from .. import runs
 from ..lazy import Any, Function
-from ..patching import wrap
+from ..patching import Refused, wrap
 
 _queued: dict[str, runs.Run] = {}
 """By the id that LangGraph's server gives a run of a graph."""
@@ -32,6 +32,13 @@ def patch_runs(module: Any) -> None:
         return created
 
 
+def _run_of(token: Any) -> runs.Run | None:
+    try:
+        return runs.of_message(token, None)
+    except Refused:  # its process has died. Without a rollback, the thread would stay busy for ever
+        return runs.Run(token)
+
+
 def patch_worker(module: Any) -> None:
     """A graph works for the run that queued it, and is rolled back if that was in an earlier process."""
     lost: set[str] = set()
@@ -42,7 +49,7 @@ def patch_worker(module: Any) -> None:
         token, process = run.get(_MEMBER) or (None, _PROCESS)
         if process != _PROCESS:
             lost.add(key)
-        with runs.using(_queued.get(key) or runs.of_message(token, None)):
+        with runs.using(_queued.get(key) or _run_of(token)):
             result = await original(run, *args, **kwargs)
         if not isinstance(result, dict) or result.get("status") != "retry":
             _queued.pop(key, None)

@@ -176,7 +176,7 @@ def claim(target: str) -> None:
 
 
 def send_claims() -> None:
-    """Sends all claims, before this process serves its first message."""
+    """Sends all claims to a sidecar that is new to this process."""
     for handler in [each() for each in getattr(sys.modules.get("logging"), "_handlerList", ())]:
         if type(path := getattr(handler, "baseFilename", None)) is str:
             remember(_claims, system.realpath(path), None)
