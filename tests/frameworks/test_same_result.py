@@ -14,11 +14,6 @@ def content(task):
     )
 
 
-def whole(turn):
-    """The agent's stored task with its result, which LangGraph's server leaves out of GetTask."""
-    return content(turn.stored | {"artifacts": turn.result["artifacts"]})
-
-
 async def both_ways(deployment, mode, version=None):
     """The same request directly and through the sidecar. Each must cost one run."""
     turns = []
@@ -34,13 +29,11 @@ async def both_ways(deployment, mode, version=None):
 @frameworks()
 async def test_a_stream_carries_the_same_events_and_leaves_the_same_task(deployment):
     direct, proxied = await both_ways(deployment, "stream")
-    assert content(proxied.stored) == whole(direct)
-    # fasta2a marks an artifact's first chunk as appended, which SDK clients refuse: the sidecar corrects that.
-    next(body for kind, body in direct.events if kind == "artifactUpdate").pop("append", None)
+    assert content(proxied.stored) == content(direct.stored)
     assert normal(proxied.events) == normal(direct.events)
 
 
 @frameworks("adk", "langgraph_server")
 async def test_a_0_3_client_reaches_an_endpoint_that_speaks_0_3_though_its_card_says_1_0(deployment):
     direct, proxied = await both_ways(deployment, "stream", "0.3")
-    assert content(proxied.stored) == whole(direct)
+    assert content(proxied.stored) == content(direct.stored)
