@@ -115,9 +115,11 @@ class Gate:
             with suppress(CallRefused, StoreError):
                 await self._steps.note_own_write(self._attribution.runs_of(""), name, report.get("sample", ""))
         elif action == "serves" and name.isdecimal():
-            run = self._attribution.active(token)
-            await self.system.note_server(int(name[:9]), report.get("namespace", ""), run)
+            is_new = await self.system.note_server(
+                int(name[:9]), report.get("namespace", ""), self._attribution.active(token)
+            )
             self._attribution.note_checked(is_checked=bool(self.system.directory))
+            return {"new": True} if is_new else {}
         elif action == "browses" and (run := self._attribution.active(token)) is not None:
             run.uses.has_opened_page = True
         elif action == "read":

@@ -109,8 +109,8 @@ class SystemCheck:
         """Returns whether a process has received a run's message."""
         return any(pid == each for each, _ in self._servers)
 
-    async def note_server(self, pid: int, namespace: str, run: Run | None) -> None:
-        """Notes a process that is about to work on a run's message."""
+    async def note_server(self, pid: int, namespace: str, run: Run | None) -> bool:
+        """Notes a process that is about to work on a run's message. Returns whether it is new."""
         if is_new := (pid, namespace) not in self._servers:
             self._servers[pid, namespace], self._lacks_hook = None, False
             self._foreign_programs.clear()  # a process that has died has reported no end
@@ -118,6 +118,7 @@ class SystemCheck:
             self._runs -= {run}
             await (self.look() if run is None else self.watch(run))
             self._sees_agent = True  # even if that look has failed
+        return is_new
 
     async def note_foreign_programs(self, token: str, *, have_ended: bool) -> None:
         """Notes that a foreign request starts programs. They are treated as a command is."""

@@ -12,6 +12,7 @@ from ..patching import Refused
 from . import own_writes, reports
 
 _announced: list[bool] = []
+_introduced: list[bool] = []
 _drivers: list[str] = []
 
 
@@ -32,10 +33,14 @@ def on_message(run: runs.Run) -> None:
 
 def _introduce(run: runs.Run) -> None:
     """Names this process to the system check."""
-    reports.send_claims()  # first, since the check begins at once
+    if is_first := not _introduced:
+        reports.send_claims()  # beforehand, since the check begins at once
+        _introduced.append(True)
     try:
         namespace = posix.readlink("/proc/self/ns/pid")
-        proxy.notify("local", "serves", str(os.getpid()), run.token, namespace=namespace)
+        answer = proxy.notify("local", "serves", str(os.getpid()), run.token, namespace=namespace)
+        if b'"new"' in answer and not is_first:  # the agent has outlived its sidecar
+            reports.send_claims()
     except OSError:  # ``show`` then says that there was no check
         pass
 
