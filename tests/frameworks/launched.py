@@ -99,14 +99,14 @@ class Launched:
         await wait_for(serves, TIMEOUT_S, "the agent serves")
         self._agent = psutil.Process(self.logged("the agent answers at")[-1]["agent_pid"])
 
-    def kill(self, *, whole):
-        """SIGKILL the agent. With ``whole``, the sidecar goes first, and is started again."""
+    def kill(self, *, whole, by=signal.SIGKILL):
+        """Kill the agent. With ``whole``, the sidecar goes first, and is started again."""
         self._starts += 1
         if whole:
             self._process.kill()
             self._process.wait()
         try:
-            self._agent.send_signal(signal.SIGKILL)
+            self._agent.send_signal(by)
         except psutil.NoSuchProcess:  # its keeper was quicker
             assert whole
         if whole:

@@ -11,6 +11,7 @@ import asyncio
 import itertools
 import json
 import random
+import signal
 import sys
 import threading
 import uuid
@@ -179,3 +180,35 @@ async def test_a_run_that_the_server_resumes_by_itself_costs_nothing(framework, 
             assert "Background run rolled back" in (tmp_path / "run/run.log").read_text()
             assert not launched.logged("differs from")
             assert (len(model.calls), len(model.invoices)) == (len(TOOLS), 1)
+
+
+@pytest.mark.matrix
+@frameworks("langgraph_server", among=LAUNCHED, ci=["langgraph_server"])
+@pytest.mark.parametrize("by", [signal.SIGKILL, signal.SIGTERM], ids=["kill", "stop"])
+async def test_a_conversation_that_the_server_has_saved_is_not_doubled(framework, model, tmp_path, by):
+    """``langgraph dev`` saves some of its conversations every ten seconds, and all when it stops."""
+    context = str(uuid.uuid4())
+
+    def is_saved():
+        return any(b"Your name is Ada" in file.read_bytes() for file in tmp_path.rglob(".langgraph_ops.pckl"))
+
+    async def tell(text):
+        turn = await wire.converse(launched.url + framework.base_path, "1.0", "stream", text, contextId=context)
+        assert state(turn.result) == "completed"
+
+    async with Stage(tmp_path) as stage:
+        with closing(Launched(framework, model, stage)) as launched:
+            await launched.ready()
+            model.reset()
+            await tell(f"my name is Ada, {REPORT}")
+            await wait_for(is_saved, TIMEOUT_S)
+            await tell("it is raining")
+            before = model.calls[-1].messages
+            launched.kill(whole=False, by=by)
+            await launched.ready()
+            for later, text in enumerate(["what is my name", "thank you"], 1):
+                await tell(text)
+                roles = [message["role"] for message in model.calls[-1].messages]
+                assert roles == [message["role"] for message in before] + ["assistant", "user"] * later
+            assert len(model.invoices) == 1
+            assert launched.logged("has loaded them from")

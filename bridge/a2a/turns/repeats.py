@@ -7,14 +7,14 @@ hook has watched the run, and has reported no use of anything that is not record
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final
 
 from bridge.a2a.protocol.dialect import INPUT_REQUIRED, state_of
 from bridge.a2a.task.journal_fold import message_of
-from bridge.admission import REPLAYED_AGENT, Exempt, Verb, as_journalled, is_declared
+from bridge.admission import REPLAYED_AGENT, Exempt, Verb, as_journalled, has_log_name, is_declared
 from bridge.advice import repeatable_option
 from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.calls.stored.ledger import OPEN_QUESTION, CallLedger, CallPhase
@@ -32,6 +32,7 @@ UNRECORDED: Final = (
     "that task name it; if a repeat does no harm, list it in --record-repeatable"
 )
 """Clients read this, so it names no address and no path. ``in_words`` does, for operators."""
+SAVED: Final = "the agent has saved the conversation in a file that it loads when it starts"
 _NAMED_MAX: Final = 5
 DRIVER: Final = "the driver "
 _PROGRAM: Final = "the program "
@@ -103,6 +104,7 @@ class TaskRecord:
         has_late_use: its agent has had an effect for it after it ended. No journal has that.
         updated: the tables in which it has changed rows, and made none.
         loaded: see ``AgentProcess``; that of its first run.
+        stores: the files of its task store and of its framework's sessions.
         unseen: the calls that stand for commands which have run past the sidecar.
     """
 
@@ -131,6 +133,7 @@ class TaskRecord:
     unseen: set[int] = field(default_factory=set)
     updated: set[str] = field(default_factory=set)
     loaded: Mapping[str, int] = field(default_factory=dict)
+    stores: set[str] = field(default_factory=set)
     _inserted: set[str] = field(default_factory=set)
     _may_open_context: bool = False
 
@@ -182,6 +185,8 @@ class TaskRecord:
         counted = (counter.rpartition(".")[0] for counter in body.get("counters", ()))
         self.updated = self.updated.union(body.get("places", ()), counted) - self._inserted
         self.has_secrets |= body.get("phase") == CallPhase.VALUES and "secret" in body
+        if body.get("phase") == CallPhase.EXEMPT:
+            self.stores.update(target for rule, _, target in body["uses"] if rule == "store")
         if body.get("phase") == CallPhase.FAILED:
             (self.unseen.add if body.get("reason") == NOT_SEEN else self.unseen.discard)(body["call"])
         self.left += [body] if body.get("phase") == CallPhase.VALUES and "after" in body else []
@@ -296,6 +301,12 @@ def load_obstacle(tasks: Sequence[TaskRecord], loaded: Mapping[str, int]) -> str
         if not tables.isdisjoint(loaded) or any(has_changed):
             return f"task {task.public} has changed data that the agent loads when it starts"
     return ""
+
+
+def possible_histories(tasks: Sequence[TaskRecord], files: Iterable[str], repeatable: Sequence[str]) -> list[str]:
+    """Returns those of some files in which a background thread or an exit handler may have saved some tasks."""
+    stores = {path for task in tasks for path in task.stores}
+    return [path for path in files if not (path in stores or has_log_name(path) or is_declared(path, repeatable))]
 
 
 def memory_obstacle(tasks: Sequence[TaskRecord]) -> str:

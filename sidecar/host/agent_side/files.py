@@ -57,6 +57,25 @@ def holding(paths: Sequence[str], marks: Sequence[Sequence[str]], since: float) 
     return found
 
 
+def naming(paths: Sequence[str], name: str, since: float) -> str:
+    """Returns the first of some files that has changed since a Unix time and has a name, or is called so."""
+    for path in map(Path, paths):
+        with suppress(OSError, ValueError):
+            has_changed = path.is_file() and path.stat().st_mtime >= since - MTIME_SLACK_S
+            if has_changed and (name in (*path.parts, path.stem) or _contains(path, name.encode())):
+                return str(path)
+    return ""
+
+
+def _contains(path: Path, wanted: bytes) -> bool:
+    with path.open("rb") as file:
+        window = b""
+        while block := file.read(SEARCHED_BYTES):
+            if wanted in (window := window[-len(wanted) :] + block):
+                return True
+    return False
+
+
 def real_program(name: str, directory: str, path: str) -> str:
     """Returns the file that a program's name leads to, or else that name."""
     found = Path(directory, name) if "/" in name else shutil.which(name, path=path)

@@ -55,6 +55,7 @@ class AgentProcess:
         own_writes: by ``TARGET#TABLE``, the verbs, in lower case, with which its code without a run has written.
             It also has the ``bookkeeping.counters`` of those writes.
         loaded: the tables and servers that its start-up code has read, each with a checksum of the answers.
+        files: the files that its start-up code has read.
     """
 
     since: int
@@ -78,6 +79,13 @@ class AgentProcess:
     has_own_effect: bool = False
     own_writes: dict[str, set[str]] = field(default_factory=dict)
     loaded: dict[str, int] = field(default_factory=dict)
+    files: dict[str, None] = field(default_factory=lambda: BoundedDict(REMEMBERED_MAX))
+
+    def note_file(self, path: str) -> bool:
+        """Adds to ``files``. Returns False if its start-up is over."""
+        if not self.is_hooked:
+            self.files[path] = None
+        return not self.is_hooked
 
     def note_load(self, place: str, answer: str = "") -> None:
         """Adds to ``loaded``."""

@@ -41,6 +41,7 @@ from sidecar.base.records import Caller, Json, TaskView
 from sidecar.base.util.background import begin, cancel_and_wait
 from sidecar.base.util.caches import BoundedDict
 from sidecar.base.util.command_line import visible
+from sidecar.host.agent_side.files import naming
 from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
 from sidecar.runtime.agent_state.lookups import (
     BINDING_LOOKUPS_MAX,
@@ -568,7 +569,26 @@ class ConversationRestorer:
         if tasks and not self._agent.link.ready:  # its start-up code may yet load something
             raise AgentUnavailable("it is still starting")
         loaded = self._agent.process.loaded
-        return repeats.memory_obstacle(conversation.tasks) or repeats.load_obstacle(tasks, loaded)
+        obstacle = repeats.memory_obstacle(conversation.tasks) or repeats.load_obstacle(tasks, loaded)
+        lacks_all = bool(tasks) and len(tasks) == len(conversation.tasks)
+        return obstacle or (repeats.SAVED if lacks_all and await self._has_loaded(tasks) else "")
+
+    async def _has_loaded(self, tasks: Sequence[TaskRecord]) -> bool:
+        """Returns whether the agent has read a file about a conversation. A replay would then double its turns.
+
+        Raises:
+            AgentUnavailable: the agent's keeper is gone.
+        """
+        files = repeats.possible_histories(tasks, self._agent.process.files, self._repeatable)
+        if not (files and tasks[-1].context):
+            return False
+        found = await self._env.agent_side.ask_or(None, naming, files, tasks[-1].context, tasks[0].began_ms / 1000)
+        if found is None:
+            raise AgentUnavailable("it has ended")
+        if found:
+            text = "task %s: its earlier turns are not replayed, because the agent has loaded them from %r"
+            log.info(text, self._journal.task_id, found, extra=self._journal.log_extra())
+        return bool(found)
 
     def _explain(self, task: TaskRecord) -> None:
         """Logs what keeps a task from being replayed. The notice cannot name it, because clients read that.

@@ -39,12 +39,23 @@ async function turn(context, item, ...words) {
   }
   if (item === 'hello') return item;
   if (item === 'stock') return String(stock);
-  if (!cart.has(item)) cart.set(item, await (PRICES[TRAIT] ?? fetchPrice)(item));
+  if (words.includes('again') || !cart.has(item)) cart.set(item, (cart.get(item) ?? 0) + (await (PRICES[TRAIT] ?? fetchPrice)(item)));
   if (words.includes('take')) {
     stock -= 1;
     await (redis ? redis.decr('stock') : database.query('UPDATE goods SET stock = stock - 1'));
   }
   return `${item} costs ${cart.get(item)}`;
+}
+
+function keepCartsInFile() {
+  const [saved, go] = [`${DIRECTORY}/carts.json`, `${DIRECTORY}/go`];
+  for (const [context, cart] of fs.existsSync(saved) ? JSON.parse(fs.readFileSync(saved, 'utf8')) : []) carts.set(context, new Map(cart));
+  setInterval(() => {
+    if (!fs.existsSync(go)) return;
+    fs.unlinkSync(go);
+    fs.writeFileSync(saved, JSON.stringify([...carts].map(([context, cart]) => [context, [...cart]])));
+    fs.writeSync(LOG, `${JSON.stringify({ what: 'saved', pid: process.pid })}\n`);
+  }, 10);
 }
 
 async function answer({ method, params: { id, message } }) {
@@ -66,6 +77,7 @@ async function serve(request, response) {
 }
 
 (async () => {
+  if (TRAIT === 'saves') keepCartsInFile();
   if (TRAIT === 'stock in redis') stock = Number(await redis.get('stock'));
   if (TRAIT === 'stock in sql') stock = (await database.query('SELECT stock FROM public."goods"')).rows[0].stock;
   fs.writeSync(LOG, `${JSON.stringify({ what: 'start', pid: process.pid })}\n`);

@@ -24,6 +24,7 @@ from pathlib import Path
 DIRECTORY, SETTINGS = Path(sys.argv[1]), json.loads(sys.argv[2])
 TRAITS, DELIVERY = SETTINGS["traits"], 5
 LOG = os.open(DIRECTORY / "notes.log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+SAVED = DIRECTORY / "carts.json"
 carts, tasks, prices, price_cache, stock = defaultdict(list), {}, {}, {}, {}
 audit, loop = logging.getLogger("audit"), asyncio.new_event_loop()
 
@@ -132,6 +133,14 @@ def post_later():
     note("late")
 
 
+def save_when_told():
+    while not (DIRECTORY / "go").exists():
+        time.sleep(0.01)
+    (DIRECTORY / "go").unlink()
+    SAVED.write_text(json.dumps(carts))
+    note("saved")
+
+
 def turn(context, item, *words):
     cart = (till().carts if "singleton" in TRAITS else carts)[context]
     if item == "checkout":
@@ -218,5 +227,8 @@ elif "stock in redis" in TRAITS:
     stock["tea"] = int(counts.get("stock"))
 elif "stock" in TRAITS:
     stock.update(call("/stock"))
+if "saves" in TRAITS:
+    carts.update(json.loads(SAVED.read_text()) if SAVED.exists() else {})
+    threading.Thread(target=save_when_told).start()
 note("start")
 ThreadingHTTPServer(("127.0.0.1", 0), Agent).serve_forever()

@@ -218,6 +218,23 @@ async def test_stock_that_is_loaded_at_the_start_is_lowered_once(store, request,
 
 
 @or_control
+@pytest.mark.parametrize("is_node", [False, True], ids=["python", "node"])
+async def test_a_cart_that_was_saved_in_the_background_is_not_filled_again(store, tmp_path, is_node, kills):
+    await (store.open_node if is_node else store.open)("saves")
+    await store.tell("tea again", "saved")
+    (tmp_path / "go").touch()
+    await store.sidecar.noted("saved")
+    await store.tell("tea again", "unsaved")
+    await store.restart(kills)
+    assert said(await store.tell("checkout", "unsaved")) == "paid 15"
+    task = await store.tell("checkout", "saved")
+    if kills:  # no prompt shows that the file has the newest turn
+        assert "has saved the conversation" in (await store.in_review(task))["effects"][0]["call"]
+        task = await store.allow(task)
+    assert (said(task), store.paid) == ("paid 15", [15, 15])
+
+
+@or_control
 @pytest.mark.parametrize("handler", matrix(["audit", "queued audit"]))
 async def test_a_restored_turn_logs_no_row_again(store, tmp_path, handler, kills):
     await store.open(handler)

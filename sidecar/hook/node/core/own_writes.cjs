@@ -1,7 +1,8 @@
 // @ts-check
-// Reports the tables that start-up code and background loops change, and the tables and keys that start-up code loads.
+// Reports the tables that start-up code and background loops change, and what start-up code loads.
 'use strict';
 
+const { existsSync } = require('node:fs');
 const { inspect } = require('node:util');
 const { guarded } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
@@ -15,11 +16,16 @@ const WRITE = /\b(insert|replace|merge|delete|(?<!for |key |do |on )update)(?: o
 
 const READ = /(?<=\b(?:from|join)\s+(?:\w+\.)?)\w+\b(?!\.)/g;
 
+const CODE_OR_SYSTEM = /\/node_modules\/|\/package\.json$|\.([cm]?[jt]sx?|map)$|^\/(proc|sys|dev)\//;
+
 const SAMPLES_MAX = 30;
 const SAMPLE_CHARS = 1000;
 
 /** @type {Map<string, number>} By target, table and verb, the number of reports since the last message. */
 const reported = new Map();
+/** @type {Set<string>} */
+const files = new Set();
+let hasStarted = false;
 
 /** Whether the calling code works for no run and no request, and outside a store that is protected. */
 function isOwnCode() {
@@ -57,6 +63,16 @@ function noteLoads(target, names) {
 }
 
 /**
+ * Reports a file that the calling code reads, if it is start-up code. The file may hold conversations.
+ * @param {string} file
+ */
+function noteRead(file) {
+  if (hasStarted || files.has(file) || CODE_OR_SYSTEM.test(file) || !isOwnCode() || !existsSync(file)) return;
+  files.add(file);
+  hasStarted = Boolean(proxy.report('local', { opened: file }, '')?.idle); // another process serves the agent's messages
+}
+
+/**
  * Returns a function to call if a text of SQL has changed a row, or undefined if that needs no report.
  * @param {string} target
  * @param {string} text
@@ -78,4 +94,4 @@ function beginRound() {
   for (const [key, count] of reported) reported.set(key, Math.min(count, SAMPLES_MAX - 1));
 }
 
-module.exports = { beginRound, noteLoads, reported, reporterOf };
+module.exports = { beginRound, noteLoads, noteRead, reported, reporterOf };

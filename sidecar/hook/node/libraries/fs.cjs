@@ -5,6 +5,7 @@
 const fs = require('node:fs');
 const path = require('node:path');
 const { isInTemporaryDirectory, isOutput } = require('../kinds/commands.cjs');
+const { noteRead } = require('../core/own_writes.cjs');
 const { guarded, wrap } = require('../core/patching.cjs');
 const reports = require('../core/reports.cjs');
 const runs = require('../core/runs.cjs');
@@ -64,9 +65,11 @@ function actionOf(name, [, second, third]) {
 function inspect(run, name, args) {
   const [given, action, answers] = [args[FUNCTIONS[name]], actionOf(name, args), reports.answersOf(run)];
   if (!(typeof given === 'string' || given instanceof URL || Buffer.isBuffer(given))) return undefined; // it is open already
-  if (!answers || (action === 'read' && !run?.watched.length)) return undefined;
+  const mayLoad = action === 'read' && !runs.hasServed();
+  if (!mayLoad && (!answers || (action === 'read' && !run?.watched.length))) return undefined;
   const file = path.resolve(given instanceof URL ? require('node:url').fileURLToPath(given) : String(given));
-  if (action === 'read') return run?.watched.includes(file) ? reports.report(run, action, file) : undefined;
+  if (mayLoad) noteRead(file);
+  if (action === 'read' || !answers) return run?.watched.includes(file) ? reports.report(run, action, file) : undefined;
   const changesNothing = file === '/dev/null' || (name === 'mkdir' && existsSync(file));
   const hasMode = name === 'chmod' && existsSync(file) && (statSync(file).mode & 0o7777) === args[1];
   if (changesNothing || hasMode || answers.covered.some((each) => file.startsWith(each))) return undefined;

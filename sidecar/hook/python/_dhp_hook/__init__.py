@@ -193,6 +193,7 @@ def install() -> None:
     on_import(*(each for each in (CALLS, SERVERS, PROCESSES, VALUES, WORK) if each not in later))
     on_import(SIGNALS)
     if not runs.IS_COMMAND:
+        changes.listen()
         runs.at_message += [lambda run: presence.on_message(run), lambda run: caches.evict(run)]
         on_import(SESSIONS, {"logging": "logging.patch", "redis.cache": "redis.patch_cache"})
         on_import(MAIL, REDIS, SOCKETS, NATIVE, UNRECORDED, DATABASES)

@@ -12,7 +12,8 @@ waits for the answer. It may add its ``facts`` and ``callers``, and a file's ``r
 - ``idle``: no run is at work, so code without a run reports nothing until the next message.
 
 Code without a run names a table that it has written with ``changed=TARGET#TABLE`` and a ``verb``.
-Start-up code names a table or a Redis key that it has read with the verb ``select``.
+Start-up code names a table or a Redis key that it has read with the verb ``select``, and a file with
+``opened=PATH``. The answer to that is ``idle`` once the agent has had a message.
 
 A request that goes round the proxy, such as a WebSocket's handshake, is first named to ``GET /.dhp/direct?url=``,
 so that a cap can refuse a model's.
@@ -108,6 +109,8 @@ class Gate:
         token = self._attribution.foreign.checked(self._attribution.token_of_caller(token))
         if action == "claimed":
             self.system.note_claim(name)
+        elif action == "opened":
+            return {} if self._attribution.agent.process.note_file(name) else {"idle": True}
         elif action == "changed" and report.get("verb") == "select":
             self._attribution.agent.process.note_load(as_stored(name))
         elif action == "changed":

@@ -11,7 +11,7 @@ import sys
 from .. import runs, system, variables
 from ..lazy import TYPE_CHECKING, Any, Lazy
 from ..patching import Harmless, caller, locals_of
-from . import reports
+from . import own_writes, reports
 
 if TYPE_CHECKING:
     from . import sockets
@@ -38,15 +38,27 @@ _outputs: dict[str, str] = {}
 """The temporary files that commands were told to create, each with its run."""
 
 
+def listen() -> None:
+    """Adds the audit hook. Until ``watch``, it reports only the files that start-up code reads."""
+    sys.addaudithook(_audit)
+
+
 def watch() -> None:
-    """Begins to watch. A tool command need not, because its start has been reported."""
-    if not _watching:
-        _watching.append(True)
-        sys.addaudithook(_audit)
+    """Begins to watch, at a process's first message. A tool command has not listened before that."""
+    if runs.IS_COMMAND and not _watching:
+        listen()
+    _watching[:] = [True]
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
-    if event not in _EVENTS or (answers := reports.current()) is None:
+    if event not in _EVENTS:
+        return
+    if not _watching:
+        if event == "open" and not (isinstance(arguments[0], int) or arguments[2] & os.O_WRONLY):
+            with _harmless:
+                own_writes.note_read(os.fsdecode(arguments[0]))
+        return
+    if (answers := reports.current()) is None:
         return
     if event not in _SOCKETS:
         with _harmless:

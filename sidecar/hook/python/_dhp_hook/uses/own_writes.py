@@ -1,8 +1,8 @@
-"""Reports the tables that start-up code and background loops change, and those that start-up code loads."""
+"""Reports the tables that start-up code and background loops change, and what start-up code loads."""
 
 from __future__ import annotations
 
-from .. import proxy, runs
+from .. import proxy, runs, system
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -11,6 +11,9 @@ if TYPE_CHECKING:
 _SAMPLES_MAX, _SAMPLE_CHARS = 30, 1000
 reported: dict[tuple[str, str, str], int] = {}
 """By target, table and verb, the number of reports since the last message."""
+_CODE, _OF_SYSTEM = (".py", ".pyc"), ("/proc/", "/sys/")
+_files: set[str] = set()
+_has_started: list[bool] = []
 
 
 def is_own_code() -> bool:
@@ -34,3 +37,18 @@ def report(target: str, name: str, verb: str, values: Callable[[], object]) -> N
         except OSError:  # the store must work without the sidecar
             pass
         reported[target, name, verb] = count + 1  # only now, or another thread could go on unreported
+
+
+def note_read(name: str) -> None:
+    """Reports a file that the calling code reads, if it is start-up code. The file may hold conversations."""
+    if _has_started or name.endswith(_CODE) or "-packages/" in name or not is_own_code():
+        return
+    path = system.abspath(name)
+    if path not in _files and not path.startswith(_OF_SYSTEM) and system.isfile(path):
+        _files.add(path)
+        try:
+            has_started = b"idle" in proxy.notify("local", "opened", path)
+        except OSError:
+            return
+        if has_started:  # another process serves the agent's messages
+            _has_started.append(True)
