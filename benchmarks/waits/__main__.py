@@ -1,4 +1,4 @@
-"""Measure what a kill costs a task of twenty minutes that mostly waits, beside release 0.5.0 and DBOS.
+"""Measure what a kill costs a task of twenty minutes that mostly waits, beside DBOS.
 
     python -m venv ../agents && ../agents/bin/pip install -r benchmarks/kills/requirements.txt
     python -m benchmarks.waits [--dbos ../agents/bin/python] [--minutes N] [--only task|costs]
@@ -6,7 +6,7 @@
 The task has ten rounds: a model call of 10 s, a job of 50 s that it polls every 2 s in OpenAI's background mode,
 a 429 whose Retry-After of 30 s it waits for, and a sleep of 30 s. The client gets output after each of those.
 All ways run side by side, each with its own processes and provider. They begin in turns, so that no two restart
-at once. A release that waits again needs about 33 minutes.
+at once.
 
 The agent gets SIGKILL at minute fourteen, 5 s before a sleep ends. The outage lasts until the new agent's process
 exists, so that agent's start-up counts. No output is due before the cut sleep's rest is over: the table gives it.
@@ -29,7 +29,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.compare import TREE, export
+from benchmarks.compare import TREE
 from benchmarks.rows.rig import ROOT
 from benchmarks.waits import costs
 from benchmarks.waits.provider import Stage
@@ -38,7 +38,7 @@ from sidecar.testing.processes import wait_for
 from sidecar.testing.recording import Recording
 from tests.container.shapes import until_ready
 
-RELEASE, RELEASE_COMMIT, ALONE = "0.5.0", "e9e8ff7d", "alone"
+ALONE = "alone"
 MINUTES, ROUNDS = 20, 10
 ROUND_S = {"model": 10, "job": 50, "limit": 30, "sleep": 30}
 POLL_S, REST_S, STAGGER_S = 2, 5, 12
@@ -146,7 +146,7 @@ async def measure_task(
     sides = [(agent, side) for agent in commands for side in ([ALONE] if agent == "DBOS" else checkouts)]
     killed = [Way(agent, side, is_killed=True) for agent, side in sides if side != ALONE or agent == "DBOS"]
     ways = [*(Way(*each, is_killed=False) for each in sides), *killed]
-    order = sorted(ways, key=lambda way: (not way.is_killed, way.side != RELEASE))  # the longest first
+    order = sorted(ways, key=lambda way: not way.is_killed)  # the longest first
     async with AsyncExitStack() as stack:
         rigs = {}
         for way in order:
@@ -166,7 +166,6 @@ async def main(given: Sequence[str]) -> None:
     add("--dbos", metavar="PYTHON", type=os.path.abspath, help="without it, DBOS is left out")
     add("--minutes", type=float, default=MINUTES, help=f"scales every wait of the task (default: {MINUTES})")
     add("--only", choices=("task", "costs"))
-    add("--without", choices=(TREE, RELEASE), help=f"a side to leave out; {RELEASE} needs the git history")
     add("--count", type=int, default=100_000, help="operations in a long loop (default: 100000)")
     add("--rounds", type=int, default=5, help="of each loop (default: 5)")
     options = parser.parse_args(given)
@@ -175,11 +174,6 @@ async def main(given: Sequence[str]) -> None:
     print(f"load average {os.getloadavg()[0]:.1f}\n")
     with tempfile.TemporaryDirectory(prefix="dhp-waits-") as name:
         commands, checkouts = agent_commands(Path(name), options.dbos), {ALONE: None, TREE: ROOT}
-        checkouts.pop(options.without, None)
-        if options.without != RELEASE:
-            (release := Path(name, "release")).mkdir()
-            export(RELEASE_COMMIT, release)
-            checkouts[RELEASE] = release
         if options.only != "costs":
             await measure_task(commands, checkouts, options.minutes / MINUTES)
         if options.only != "task":
