@@ -179,9 +179,21 @@ def continues_job(task: TaskLoops, loop: Loop, request: Transcript) -> bool:
     if _is_midway(request, loop.message):
         return any(reply.is_proved_by(item) for reply in loop.replies for item in request.last_round)
     first = task.request(loop.calls[0]) if loop.calls[0].has_token else None
-    return first is not None and [item.text for item in first.last_round] == [
-        item.text for item in request.last_round
-    ]
+    if first is None:
+        return False
+    recorded, asked = ([item.text for item in each.last_round] for each in (first, request))
+    has_results = any(item.results for item in request.last_round)
+    return recorded == asked or (not has_results and _reports_call(loop, recorded, "\n".join(asked)))
+
+
+def _reports_call(loop: Loop, recorded: Sequence[str], text: str) -> bool:
+    """Returns whether a text is the recorded ones with a note that quotes a tool call of a loop."""
+    for part in recorded:
+        if part not in text:
+            return False
+        text = text.replace(part, "", 1)
+    calls = [call for reply in loop.replies for call in reply.calls]
+    return any(all(word in text for word in re.findall(r"\w+", f"{call.name} {call.arguments}")) for call in calls)
 
 
 def differ_in_instructions(paths: Sequence[str], request: Transcript) -> bool:

@@ -121,6 +121,21 @@ def test_a_request_without_a_place_may_order_a_skipped_tool_again():
     assert places.would_repeat(request(TEA, tools=()), 0) is None
 
 
+@pytest.mark.parametrize(
+    ("asked", "continues"),
+    [
+        ([user('You were interrupted in add {"item": "milk"}.\ntea')], True),
+        ([TEA, user("add(item=milk) may have run")], True),
+        ([user("tea, and add sugar")], False),
+        ([user('jam, as in add {"item": "milk"}')], False),
+    ],
+)
+def test_an_application_may_begin_again_with_a_note_about_its_calls(asked, continues):
+    journal = Journal()
+    journal.loop(called("add", item="milk"), None, has_token=True)
+    assert continues_job(journal.loops, journal.loops.loops[0], request(*asked)) is continues
+
+
 @pytest.mark.parametrize("has_token", [True, False])
 def test_an_application_may_go_on_from_its_stored_rounds(has_token):
     journal, answer = Journal(), called("add")
