@@ -31,8 +31,11 @@ _PLAIN: Final = re.compile(r"[A-Za-z0-9 ,.:;!?_-]+")
 """No usual encoding changes these characters."""
 _TEXT_MIN, _TEXT_MAX, _ID_MIN = 12, 200, 8
 _ID_TAIL: Final = 12
-_OF_PROCESS: Final = re.compile(r".*[./](?:lock|lck|pid)|.*-shm")
-"""SQLite's ``-shm`` file has its locks and an index, and every reader writes to it."""
+_OF_PROCESS: Final = re.compile(r".*[./](?:lock|lck|pid)|.*-shm|.*/\..*/.*\.lease")
+"""SQLite's ``-shm`` file has its locks and an index, and every reader writes to it.
+
+Outside a hidden directory, a lease may be a tenant's.
+"""
 LEASE_MARKS: Final = (["heartbeat_at"], ["last_heartbeat"])
 """A row with the time of a heartbeat is a process's lock on a job."""
 SETTLED: Final = "settled"

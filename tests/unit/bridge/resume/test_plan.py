@@ -549,3 +549,8 @@ def test_evidence_is_found_in_a_binary_value_wherever_its_sample_begins(start):
 def test_a_task_in_nested_json_is_evidence_only_in_its_own_conversation(context, is_found):
     row = json.dumps({"data": json.dumps({"kind": "task", "contextId": "context-1", "status": {}})})
     assert bookkeeping.has_mark(bookkeeping.searchable_text(row), bookkeeping.marks_of_task(context)) == is_found
+
+
+def test_a_lease_file_is_bookkeeping_only_below_a_hidden_directory():
+    paths = ["/home/.agent/readers/0f3e.lease", "/srv/flats/0f3e.lease", "/home/.agent/flat.lease.pdf"]
+    assert [bookkeeping.covers_file((), path) for path in paths] == [True, False, False]
