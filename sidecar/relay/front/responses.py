@@ -208,8 +208,8 @@ class ResponseFormat(NamedTuple):
         return b"%b%b%b" % (self.before, result, self.after)
 
     async def converted(self, value: bytes) -> bytes:
-        """Returns a result or an event in the client's A2A version."""
-        return value if self.convert is None else await self.convert(value)
+        """Returns a result or an event in the client's A2A version. A result that a tap has delivered is empty."""
+        return value if self.convert is None or not value else await self.convert(value)
 
     async def frames(self, batch: list[Frame]) -> list[Frame]:
         """Returns a stream's frames in the client's A2A version."""

@@ -195,4 +195,5 @@ async def test_generated_requests_and_responses_keep_their_bytes(stage: Stage) -
             assert not any("idempotency-key" in each.headers for each in agent.requests if each.body not in sent)
 
         await asyncio.to_thread(check)
+    assert not [line for line in sidecar.lines() if "unexpected error" in line]
     await stage.verify()
