@@ -763,6 +763,7 @@ class ConversationRestorer:
         if more.failed:  # half a turn is left in the history
             return more
         self._agent.interrupted.pop(shared_history.PREFIX, None)
+        await self.splices.await_earlier([*needed, own.task_id] if own.task_id in found[1].tasks else ())
         return _Replayed(replayed.turns + more.turns)
 
     async def _replay_served(

@@ -125,7 +125,7 @@ class ConversationSplices:
             return None if view is None else member
         return None
 
-    async def _await_earlier(self, tasks: Sequence[str]) -> None:
+    async def await_earlier(self, tasks: Sequence[str]) -> None:
         """Lets the tasks that were before this one in a shared history reach their model first."""
         task, served, now = self._journal.task_id, self._agent.process.history.served, self._clock.monotonic
         deadline, earlier = now() + ORDER_WAIT_S, tasks[: tasks.index(task)] if task in tasks else ()
@@ -156,7 +156,7 @@ class ConversationSplices:
         try:
             if (shared := await self._shared()) is not None:
                 member, is_new_loss, may_get_turns = shared, False, True
-                await self._await_earlier(member.get("tasks", []))
+                await self.await_earlier(member.get("tasks", []))
             elif earlier and not member:
                 member = (await self._lookup.bindings.of(earlier[0].task_id, ended=has_ended(earlier[0]))).splices
             has_calls = handoff.attempts > 1 and handoff.calls is not None and handoff.calls.has_calls

@@ -47,6 +47,19 @@ async def test_the_history_comes_back_in_its_order_and_no_call_is_repeated(talk)
     await talk.stage.verify()
 
 
+async def test_interrupted_tasks_come_back_in_their_order(talk):
+    await talk.begin()
+    await talk.say(turn(talk, "one"), context="a")
+    await talk.say(turn(talk, "two"), context="b")
+    earlier = talk.stage.send(talk.sidecar, f"three shared {talk.url}/v1/chat/completions hold", contextId="a")
+    await talk.sidecar.noted("hold")
+    later = talk.stage.send(talk.sidecar, "four shared hold", contextId="b")
+    await talk.kill_agent(earlier, later)
+    await talk.result(earlier)
+    await talk.result(later)
+    assert (earlier.said, later.said) == (["one two three"], ["one two three four"])
+
+
 @matrix
 async def test_a_message_that_waits_for_a_slow_restart_gets_the_history(talk):
     await talk.begin()
