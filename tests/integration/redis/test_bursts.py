@@ -158,9 +158,13 @@ async def test_a_call_closes_the_burst_so_that_a_lost_host_needs_no_review(write
 async def test_a_burst_stops_without_its_sidecar_and_is_in_doubt_after_its_death(writer, local):
     seen = await writer.send("repeat(1000000)")
 
+    async def has_burst():
+        return (calls := (await local.stage.handoff(seen.task_id)).calls) and calls.bursts
+
     async def is_stopped_in_burst():
+        await wait_for(has_burst, SLOW_S)  # a sidecar that is mostly stopped is too slow for a burst to begin
         local.sidecar.signal(signal.SIGSTOP)
-        if (calls := (await local.stage.handoff(seen.task_id)).calls) and calls.bursts:
+        if await has_burst():
             return True
         local.sidecar.signal(signal.SIGCONT)
         return False
