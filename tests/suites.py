@@ -8,7 +8,7 @@
 A suite that exceeds its time budget is reported but passes, because machines differ; one that takes six times as
 long is stopped. Suites run one after the other, except for those marked ``background`` or ``paired``. A failed
 suite does not stop the run. The summary repeats each failure, since often only the end of a long log is kept.
-JUnit reports are written to build/tests.
+JUnit reports are written to .pytest_cache/reports.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ import pytest
 
 ROOT = Path(__file__).resolve().parent.parent
 CI_SET = ROOT / "tests" / "ci.txt"
-REPORTS = ROOT / "build" / "tests"
+REPORTS = ROOT / ".pytest_cache" / "reports"
+"""The checkout is the working directory of other suites' agents. Their system check searches it, apart from caches."""
 LINES_RETOLD = 20
 HANGS = 6
 STARVED_S = 1800
