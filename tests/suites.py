@@ -30,7 +30,7 @@ import pytest
 ROOT = Path(__file__).resolve().parent.parent
 CI_SET = ROOT / "tests" / "ci.txt"
 REPORTS = ROOT / ".pytest_cache" / "reports"
-"""The checkout is the working directory of other suites' agents. Their system check searches it, apart from caches."""
+"""The checkout is the working directory of many agents. Their system check searches it, apart from caches."""
 LINES_RETOLD = 20
 HANGS = 6
 STARVED_S = 1800
