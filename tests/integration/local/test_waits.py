@@ -177,6 +177,40 @@ SKIPPED = {
     ),
 }
 KEPT = {
+    "sleep after more readings than are recorded": (
+        """
+        for _ in range(2000): time.monotonic()
+        began = time.monotonic()
+        await asyncio.sleep(3)
+        result = time.monotonic() - began > 2.9
+        hold()
+        """,
+        """
+        for (const _ of Array(2000)) performance.now();
+        const began = performance.now();
+        await sleep(3);
+        const slept = performance.now() - began;
+        await hold();
+        return slept > 2900;
+        """,
+    ),
+    "sleep after a reading that only a new process takes": (
+        """
+        IS_RESTARTED and time.monotonic()
+        began = time.monotonic()
+        await asyncio.sleep(3)
+        result = time.monotonic() - began > 2.9
+        call('/pay'); hold()
+        """,
+        """
+        if (IS_RESTARTED) performance.now();
+        const began = performance.now();
+        await sleep(3);
+        const slept = performance.now() - began;
+        await call('/pay'); await hold();
+        return slept > 2900;
+        """,
+    ),
     "sleep that lost": (
         """
         sleeping, calling = asyncio.create_task(asyncio.sleep(3)), asyncio.create_task(later('/slow'))
@@ -300,8 +334,8 @@ def send(local, world, case, code, *, is_node):
     if not is_node:
         return local.send(*lines, PYTHON_HEAD, code[0])
     file = local.stage.directory / f"{case}.cjs"  # the hook takes only code in a file for the agent's
-    file.write_text("\n".join(["module.exports = async (note, hold) => {", *lines, NODE_HEAD, code[1], "};"]))
-    return local.send(f"return await require({str(file)!r})(note, hold);")
+    file.write_text("\n".join(["module.exports = async (note, hold, IS_RESTARTED) => {", *lines, NODE_HEAD, code[1], "};"]))
+    return local.send(f"return await require({str(file)!r})(note, hold, IS_RESTARTED);")
 
 
 async def kill_all_cases(local, world, *, is_node):

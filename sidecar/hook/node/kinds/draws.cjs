@@ -231,6 +231,12 @@ class Draws {
     return this.#isBehind && this.#follows;
   }
 
+  /** Lets all further waits of a re-run keep their length. */
+  keepWaits() {
+    this.longestWaitMs = 0;
+    if (this.waits) this.waits.mayShorten = false;
+  }
+
   /** Whether the sidecar has taken none of the last reports, as for a run that has ended. */
   get hasEnded() {
     return this.#tries >= TRIES_MAX;

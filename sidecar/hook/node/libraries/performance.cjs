@@ -38,6 +38,8 @@ class Clock {
   #source;
   #distance;
   #last = -Infinity;
+  /** The last reading that was given as it was taken. */
+  #present = -Infinity;
   /** How far the last reading was behind the real clock, without the shift. */
   #lag = 0;
   /** @type {Map<string, number>} By line, since when it has had no recorded reading. */
@@ -87,10 +89,16 @@ class Clock {
   ofAgent(frames, taken) {
     const [draws, source] = [this.#draws, this.#source];
     const key = draws.isRepeated(frames) ? '' : draws.ownKey(frames, source.kind);
-    const found = key && draws.earlier(key);
+    let found = key && draws.earlier(key);
+    if (found && this.#placed(found[1]) < this.#present - SAME_CLOCK_MS * source.perMs) {
+      // The clock cannot go back to the recording, so a skipped wait would seem to take no time.
+      found = undefined;
+      draws.keepWaits();
+    }
     let value = found ? this.#placed(found[1]) : this.#rounded(taken);
     if (found) [this.replayedAt, this.#spinning] = [draws.calls, new Map()];
     else if (this.lagMs > SAME_CLOCK_MS && this.#mayStayBehind(frames[0], taken)) value -= this.#rounded(this.#lag);
+    else this.#present = taken;
     if (key && !found) draws.noteTick(frames, key, [value + this.shift, this.#distance - this.shift, source.kind]);
     this.#last = Math.max(this.#last, value);
     this.#lag = taken - this.#last;

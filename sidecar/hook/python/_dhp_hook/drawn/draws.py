@@ -187,6 +187,12 @@ class Draws:
             self._may_have_left = "follows" not in self.ask({})
         return self._is_behind and self._follows
 
+    def keep_waits(self) -> None:
+        """Lets all further waits of a re-run keep their length."""
+        self.longest_wait_ms = 0
+        if self.waits:
+            self.waits.may_shorten = False
+
     def ask(self, request: "dict[str, Any]") -> "dict[str, Any]":
         """Returns the sidecar's answer, or {} if there is none. It blocks."""
         import json

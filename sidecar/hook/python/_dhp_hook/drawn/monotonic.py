@@ -43,6 +43,7 @@ class Clock:
         self._shift: float | None = None
         self._last, self.lag, self.replayed_at = float("-inf"), -sum(shift), -1
         self._spinning: dict[object, float] = {}  # by line, since when it has had no recorded reading
+        self._present = float("-inf")  # the last reading that was given as it was taken
 
     def _placed(self, recorded: list[float]) -> float:
         value, distance = recorded
@@ -60,6 +61,10 @@ class Clock:
         drawn = self._drawn
         key = "" if drawn.is_repeated(frame) else drawn.own_key(frame, "tick", is_clock=True)
         found = drawn.earlier(key) if key else None
+        if found and self._placed(found[1]) < self._present - SAME_CLOCK_S:
+            # The clock cannot go back to the recording, so a skipped wait would seem to take no time.
+            found = None
+            drawn.keep_waits()
         value = self._placed(found[1]) if found else _rounded(taken) if key else taken
         if self._shift is None:
             # After a reboot an old moment may lie before the clock's zero. Then the agent's clock goes on from
@@ -71,6 +76,8 @@ class Clock:
             self.replayed_at, self._spinning = drawn.calls, {}
         elif self.lag > SAME_CLOCK_S - self._shift and self._may_stay_behind(frame, taken):
             value -= _rounded(self.lag + self._shift)
+        else:
+            self._present = taken
         if key and not found:
             drawn.note_tick(frame, key, [value + self._shift, self._distance - self._shift])
         self._last = max(self._last, value + self._shift)
