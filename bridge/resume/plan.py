@@ -221,7 +221,8 @@ class TaskWork:
             is_effect = body.get("effect") in ("once", "idempotent")
             names = ("places", "inserts", "counters", "origin", "sets_up")
             members = {name: body[name] for name in names if name in body}
-            self._steps[call] = _Step(body["target"], body.get("kind", ""), is_effect, **members)
+            # A resume holds a write in doubt as a repeatable one, which must not replace the write's intent.
+            self._steps.setdefault(call, _Step(body["target"], body.get("kind", ""), is_effect, **members))
             self._steps[call].is_settled = phase == CallPhase.HELD
             self._steps[call].can_be_looked_up = body.get("effect") == "idempotent"
             self._draws[call] = self._draws.get(call, {}) | body.get("ids", {})
@@ -346,6 +347,8 @@ class TaskWork:
         rounds, books = self._rounds(task), self.bookkeeping_steps(places)
         strays = {call: step for call, step in self._steps.items() if step.origin and call not in books}
         has_loop = any(loop.uses_tools for loop in task.loops)
+        closing = self._closing_writes(task, rounds, books)
+        books = [call for call in books if call not in closing]
         writes = (self._steps[call] for call in books)
         is_unsettled = any(step.origin or not (step.is_settled or step.can_be_looked_up) for step in writes)
         is_changed = self._has_background or is_unsettled or self.is_touched(places, own_writes)
@@ -363,8 +366,6 @@ class TaskWork:
             if is_unseen or span.call.call in self._blamed or _any_in(work, span)
         }
         skipped = [span for span in rounds if span.call.call in dirty]
-        closing = self._closing_writes(rounds, books)
-        books = [call for call in books if call not in closing]
         dropped = {*dirty, *books, *self._inside(skipped, rounds), *self._not_its_own(strays, rounds)}
         private = bookkeeping.private_directories(places, (), "")
         doubted = [(at, use) for at, use in uses if not _overwrites_after_loop(at, use, rounds, private)]
@@ -435,21 +436,22 @@ class TaskWork:
                 current.clear()
         return rounds
 
-    def _closing_writes(self, rounds: Sequence[_Round], books: Collection[int]) -> list[int]:
+    def _closing_writes(self, task: TaskLoops, rounds: Sequence[_Round], books: Collection[int]) -> list[int]:
         """Returns the bookkeeping steps whose places the task has written only after a loop's last answer.
 
-        Such a place may be an outbox, so an equal write is replayed. One that a run has not matched is blamed.
+        Such a place may be an outbox, so an equal write is replayed, or needs a review if it is in doubt. One that
+        a run has not matched is blamed. In a task without tools, every answer is a last one.
         """
         ends = [span for span in rounds if span.call.reply is not None and not span.orders_work]
         steps = {call: self._steps[call] for call in books}
         late = {call for call in books if any(call > span.call.answered_at for span in _around(call, ends))}
+        if not rounds:
+            answers = (call.answered_at for loop in task.loops for call in loop.calls if call.reply is not None)
+            first_answer = min(answers, default=inf)
+            late = {call for call in books if call > first_answer}
         late -= self._blamed
         earlier = {place for call, step in steps.items() if call not in late for place in step.places}
-        return sorted(
-            call
-            for call in late
-            if steps[call].is_settled and not steps[call].origin and earlier.isdisjoint(steps[call].places)
-        )
+        return sorted(call for call in late if not steps[call].origin and earlier.isdisjoint(steps[call].places))
 
     def _inside(self, skipped: Sequence[_Round], rounds: Sequence[_Round]) -> set[int]:
         """Returns the steps of some rounds. Beside a parallel loop, an effect may be that loop's, and stays."""

@@ -334,7 +334,9 @@ def send(local, world, case, code, *, is_node):
     if not is_node:
         return local.send(*lines, PYTHON_HEAD, code[0])
     file = local.stage.directory / f"{case}.cjs"  # the hook takes only code in a file for the agent's
-    file.write_text("\n".join(["module.exports = async (note, hold, IS_RESTARTED) => {", *lines, NODE_HEAD, code[1], "};"]))
+    file.write_text(
+        "\n".join(["module.exports = async (note, hold, IS_RESTARTED) => {", *lines, NODE_HEAD, code[1], "};"])
+    )
     return local.send(f"return await require({str(file)!r})(note, hold, IS_RESTARTED);")
 
 

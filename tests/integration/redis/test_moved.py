@@ -253,6 +253,42 @@ async def test_a_resume_repeats_no_count_in_its_history_and_no_mail_with_the_ans
     assert (server("HGET", "session", "credits"), server("LLEN", "outbox")) == ("-1", "1")
 
 
+MAILING = """
+    messages = [{"role": "user", "content": "pay"}]
+    while True:
+        answer = json.loads(post(MODEL, {"model": "m", "messages": messages, "tools": TOOLS}))
+        messages.append(message := answer["choices"][0]["message"])
+        if not message.get("tool_calls"): break
+        (DIRECTORY / "note.txt").write_text("unrecorded")
+        messages.append({"role": "tool", "tool_call_id": message["tool_calls"][0]["id"], "content": "ok"})
+    note("hold"); r.lpush("outbox", message["content"])
+"""
+
+
+@pytest.mark.parametrize("has_tools", [True, False], ids=["resumed", "no tools"])
+@pytest.mark.parametrize(
+    ("answer", "count"), [(["--no"], "1"), (["--yes", "--result", "1"], "0")], ids=["no", "yes"]
+)
+async def test_a_mail_in_flight_needs_a_review(local, server, shop, has_tools, answer, count):
+    def reply(asked):
+        return Reply(calls=[Call("pay", {})]) if has_tools and not asked.results else Reply("Your order is paid")
+
+    await (agent := Agent("python", local, server, shop)).start()
+    server("CLIENT", "PAUSE", 600_000, "WRITE")
+    with Provider(reply) as model:
+        names = {"MODEL": f"{model.url}/v1/chat/completions", "TOOLS": [TOOL] * has_tools}
+        code = agent.with_names({"python": MAILING}, **names)
+        task = agent.run("order", code, code)
+        await wait_for(lambda: "cmd=lpush" in server("CLIENT", "LIST"), SLOW_S)
+        await local.kill_agent(task)
+        await wait_for(lambda: "cmd=lpush" not in server("CLIENT", "LIST"), SLOW_S)  # so that write is lost
+        server("CLIENT", "UNPAUSE")
+        assert (await local.review(task))["call"].endswith("#LPUSH")
+        await local.resolve(task, *answer)
+        await local.result(task)
+    assert server("LLEN", "outbox") == count
+
+
 SKIPPING = """
     messages = [{"role": "user", "content": "pay"}]
     r.set(CASE, "empty")

@@ -481,6 +481,19 @@ def test_a_write_that_only_follows_the_last_answer_is_replayed_if_it_is_made_aga
     assert (at["saved"] in plan.dropped, at["sent"] in plan.dropped, plan.waived) == (True, False, [at["sent"]])
 
 
+@pytest.mark.parametrize("is_in_doubt", [False, True])
+def test_a_task_without_tools_does_not_drop_a_write_that_only_follows_its_answer(is_in_doubt):
+    journal, outbox = Journal(), "sql:/app.db#outbox"
+    job = write(journal, MESSAGES)
+    journal.loop(said("Your order is on its way."), tools=())
+    sent = write(journal, outbox)
+    if is_in_doubt:
+        journal.note("failed", sent, unknown=True)
+    assert journal.plan([MESSAGES, outbox]) is None
+    plan = journal.plan([MESSAGES, outbox], [MESSAGES])
+    assert (plan.dropped, plan.waived) == ([job], [sent])
+
+
 @pytest.mark.parametrize(
     ("statements", "expected"),
     [
