@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from bridge.a2a.protocol.extension import REVIEW
 from sidecar.tools.chaos import report, rounds
 from sidecar.tools.chaos.checks.checker import find_violations
 from sidecar.tools.chaos.plan import Plan
@@ -207,3 +208,14 @@ def test_a_good_history_is_found_good() -> None:
 def test_a_spoilt_history_is_found_out(spoil: Callable[[list[Json]], None], promise: str) -> None:
     spoil(lines := history())
     assert promise in find_violations(lines)
+
+
+@pytest.mark.parametrize(("metadata", "is_broken"), [({REVIEW: {"waiting": True}}, False), ({}, True)])
+def test_only_the_notice_of_a_review_may_be_missing_from_the_history(metadata: Json, is_broken: bool) -> None:
+    lines = history()
+    notice = status("WORKING", agent_message("notice", "The task is paused.") | {"metadata": metadata})
+    for op in (1, 2):
+        after = next(line for line in frames(lines, op) if line["id"] == 5)
+        lines.insert(lines.index(after) + 1, after | {"t": after["t"] + 0.1, "id": 6, "event": notice})
+        end(lines, op).update(frames=len(frames(lines, op)), events=len(frames(lines, op)))
+    assert any(find_violations(lines).values()) == is_broken

@@ -13,6 +13,8 @@ from sidecar.tools.chaos.history import Json, Op, Record
 
 
 TERMINAL = frozenset({"COMPLETED", "FAILED", "CANCELED", "REJECTED"})
+REVIEW = "urn:dhp:a2a:durable-handoff:v1/review"
+"""Marks the sidecar's own message that a task waits for a review. That message enters no history."""
 
 
 class ClientView:
@@ -50,7 +52,7 @@ class ClientView:
 
     def _status(self, status: Json) -> None:
         self.state = state_of(status)
-        if message := status.get("message"):
+        if (message := status.get("message")) and REVIEW not in message.get("metadata", {}):
             self.messages.append((message["messageId"], text_of(message)))
 
     @property
