@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from bridge.entries import Bound, BoundBody, parse_entry
+from bridge.entries import Bound, BoundBody, begins_run, parse_entry
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.lifecycle.states import State
 from bridge.run.inputs import Answer, ReadError, ResultUnread, TaskMissing, TurnEnding
@@ -157,14 +157,24 @@ def may_be_at_work(run: Run, *, has_keeper: bool) -> bool:
 
 
 def successor_reattached(entries: Iterable[Entry], endpoint: str, agent_task: str) -> bool | None:
-    """Returns whether the next owner follows a superseded owner's run; None if its entries do not tell yet."""
+    """Returns whether the next owner follows a superseded owner's run; None if its entries do not tell yet.
+
+    Either owner may lack the id of a blocking call's run, and look for it by its message. A run without an id
+    cannot be told from the next owner's at the same agent, so it counts as followed.
+    """
     reattached = None
     for entry in entries:
         if entry.kind in TERMINAL:
             return False
         if entry.kind is Kind.BOUND and entry.body is not None:
-            bound = Bound.of(parse_entry(entry, BoundBody))
-            reattached = (bound.endpoint, bound.task) == (endpoint, agent_task)
+            body = parse_entry(entry, BoundBody)
+            bound = Bound.of(body)
+            if bound.endpoint != endpoint:
+                reattached = False
+            elif not agent_task:
+                reattached = True
+            elif bound.task or begins_run(entry.kind, body):
+                reattached = bound.task == agent_task
         elif entry.kind is Kind.REVIEW and reattached is None:
             reattached = False  # a review may last for days, and a new run follows it
     return reattached

@@ -3,6 +3,7 @@
 import asyncio
 import hmac
 import json
+import signal
 from itertools import count
 from uuid import uuid4
 
@@ -12,6 +13,7 @@ from tests.integration.ops.test_admin_commands import order
 from tests.integration.support.raw_agent import Exchange, RawAgent
 from tests.integration.support.scripted import CANCELED, COMPLETED, INPUT_REQUIRED, NOT_FOUND, WORKING, stream
 from tests.integration.support.stage import V1, Stage, message, wait_for
+from tests.integration.takeover.test_sidecar_crash import BRIEF
 
 SENDS = ["SendMessage", "SendStreamingMessage"]
 AUTH_REQUIRED = "TASK_STATE_AUTH_REQUIRED"
@@ -328,6 +330,27 @@ async def test_a_restarted_sidecar_finds_the_run_of_a_blocking_call(stage: Stage
         shop.go.set()
         done = (await again)["task"]
         assert (done["id"], done["status"]["state"], len(shop.worked)) == (*shop.tasks, COMPLETED, 1)
+    await stage.verify()
+
+
+async def test_a_replaced_owner_spares_the_run_of_a_blocking_call_that_its_successor_has_found(stage: Stage):
+    async with Shop() as shop:
+        paused, other = (stage.sidecar(shop.url, name, **BRIEF) for name in "ab")
+        await stage.ready()
+        sent = asyncio.ensure_future(stage.rpc(paused, "SendMessage", message("hold")))
+        await wait_for(lambda: shop.worked)
+        stage.stop_between_commits(paused)
+        await wait_for(lambda: any(b"SubscribeToTask" in request.body for request in shop.requests))
+        paused.signal(signal.SIGCONT)
+
+        async def has_left_the_task():
+            return not await stage.metric(paused, "tasks_running")
+
+        await wait_for(has_left_the_task)
+        for sidecar in (paused, other) * 5:  # more round trips to the agent than a search and a cancel take
+            assert (await stage.task(sidecar, *shop.tasks))["status"]["state"] == WORKING
+        shop.go.set()
+        assert ((await sent)["task"]["status"]["state"], len(shop.worked)) == (COMPLETED, 1)
     await stage.verify()
 
 

@@ -55,24 +55,32 @@ def test_only_a_review_of_the_output_can_be_accepted():
     assert [*map(doubts_only_output, reviews)] == [True, True, False, False, False]
 
 
-def bound(task):
-    return Draft(Kind.BOUND, write({"endpoint": "e", "task": task}))
+def bound(task, endpoint="e", *, fresh=False):
+    return Draft(Kind.BOUND, write({"endpoint": endpoint, "task": task, "fresh": fresh}))
 
 
 @pytest.mark.parametrize(
-    ("drafts", "reattached"),
+    ("run", "drafts", "reattached"),
     [
-        ([Kind.CLAIMED], None),
-        ([Kind.CLAIMED, bound("mine")], True),
-        ([bound("mine"), Kind.REVIEW], True),
-        ([bound("mine"), bound("")], False),
-        ([bound("mine"), Kind.CANCELED], False),
-        ([Kind.CLAIMED, Kind.REVIEW], False),
+        ("mine", [Kind.CLAIMED], None),
+        ("mine", [Kind.CLAIMED, bound("mine")], True),
+        ("mine", [bound("mine"), Kind.REVIEW], True),
+        ("mine", [bound("mine"), bound("", fresh=True)], False),
+        ("mine", [bound("mine"), Kind.CANCELED], False),
+        ("mine", [Kind.CLAIMED, Kind.REVIEW], False),
+        ("mine", [bound("mine", "elsewhere")], False),
+        ("mine", [Kind.CLAIMED, bound("")], None),
+        ("mine", [bound(""), bound("mine")], True),
+        ("mine", [bound(""), Kind.REVIEW], False),
+        ("mine", [bound("", fresh=True), bound("")], False),
+        ("", [bound(""), bound("found")], True),
+        ("", [bound("", fresh=True), bound("new")], True),
+        ("", [bound("", "elsewhere", fresh=True)], False),
     ],
 )
-def test_a_superseded_owner_learns_the_fate_of_its_run(drafts, reattached):
+def test_a_superseded_owner_learns_the_fate_of_its_run(run, drafts, reattached):
     drafts = [Draft(each, b"{}") if isinstance(each, Kind) else each for each in drafts]
-    assert rules.successor_reattached(chain(genesis("t"), Fence(2, "s"), 1, drafts), "e", "mine") is reattached
+    assert rules.successor_reattached(chain(genesis("t"), Fence(2, "s"), 1, drafts), "e", run) is reattached
 
 
 OUTCOMES = [on.Ended(), on.QuestionRepeated({}), on.Continued(), on.EffectUnknown({})]
