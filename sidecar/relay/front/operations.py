@@ -206,6 +206,7 @@ class Call:
         request: the HTTP request, if the agent could be sent it as it is.
         tap: gets the agent's response to that request.
         pass_on: proxies the request; None if the agent is down, lacks its version, or must not decide.
+        journal: the journal of the task that it names, if found already. A message may begin another, so has none.
     """
 
     params: Json
@@ -221,6 +222,7 @@ class Call:
     request: ClientRequest | None = field(default=None, repr=False)
     tap: ResponseTap | None = None
     pass_on: Callable[[], Awaitable[None]] | None = None
+    journal: str = ""
 
     @property
     def presented_headers(self) -> Mapping[str, str]:
@@ -254,8 +256,8 @@ class Operations:
         """Whether reads may be stale now."""
         return self._service.stale
 
-    async def locate(self, operation: Operation, call: Call) -> str | None:
-        """Returns the journal of the task that a request names; "" if that has none, and None if it names none.
+    async def locate(self, operation: Operation, call: Call) -> tuple[Call, str | None]:
+        """Returns the request and the journal of its task: "" if that has none, and None if it names none.
 
         Raises:
             StoreError: the journals cannot be read.
@@ -263,7 +265,10 @@ class Operations:
         request_notes().on_params(params := call.params, own_tenant(call.caller.tenant), call.protocol)
         named = message_of(params) if operation.kind == "send" else params
         task_id = named.get("taskId" if operation.kind in ("send", "push") else "id")
-        return await self._service.locate(task_id, call.caller) if task_id else None
+        journal = await self._service.locate(task_id, call.caller) if task_id else None
+        if journal and operation.kind != "send":
+            call = replace(call, journal=journal)
+        return call, journal
 
     def is_agents(self, operation: Operation, call: Call, journal: str | None) -> bool:
         """Returns whether only the agent can answer a request. ``journal`` is the result of ``locate``."""
@@ -499,7 +504,7 @@ class Operations:
                 error.message = error.message.replace(journal, task_id)
                 raise
 
-        journal = await self._tasks.locate(task_id, call.caller) or task_id
+        journal = call.journal or await self._tasks.locate(task_id, call.caller) or task_id
         try:
             return await call_at(journal)
         except A2AFault as fault:

@@ -265,7 +265,7 @@ class Responder:
         Raises:
             Exception: only before the response has started; pass it to ``refuse``.
         """
-        journal = await self._operations.locate(operation, call)
+        call, journal = await self._operations.locate(operation, call)
         if call.pass_on is not None and self._operations.is_agents(operation, call, journal):
             await call.pass_on()
             return

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import starmap
 from math import inf
@@ -29,6 +30,7 @@ from sidecar.base.errors import StoreUnavailable
 from sidecar.base.ports import KeyValue, Placement, Readiness, TaskCatalog
 from sidecar.base.records import Caller, Json, ListPage, ListQuery, TaskView, ViewPage
 from sidecar.base.resources import memory
+from sidecar.base.util.background import fair_timeout
 from sidecar.base.util.caches import ExpiringCache
 from sidecar.runtime.agent_state.task_ids import journal_of
 from sidecar.runtime.concurrency import KeyedLock
@@ -39,6 +41,9 @@ from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.sessions import OwnLease
 
 COMMIT_WAIT_S = 1.0
+SECOND_TRY_S = 0.75
+"""The limit of a read after one that has waited for the voters in vain. A client waits five seconds in total."""
+
 STALE_S = 0.5
 """How long responses are marked after an unconfirmed read. It covers the time until its response starts."""
 
@@ -233,7 +238,11 @@ class TaskQueries:
         try:
             view = await store.once_started(find)
         except StoreUnavailable:
-            if (view := await store.view(public)) is None:  # a replica that is cut off still serves what it has
+            view = None
+            with suppress(TimeoutError):  # a replica that is cut off still serves what it has
+                async with fair_timeout(SECOND_TRY_S):
+                    view = await store.view(public)
+            if view is None:
                 raise
         if view is None:
             return ""

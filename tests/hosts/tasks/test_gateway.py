@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import signal
 
+import pytest
+
 from tests.hosts.membership.test_join import joined_gateway
 from tests.hosts.support.cluster import cluster, verify
 from tests.integration.support.stage import AgentProcess, Stage
@@ -42,3 +44,18 @@ async def test_a_gateway_lists_whichever_two_voters_stall(stage: Stage) -> None:
         each.signal(signal.SIGSTOP)
     answers = await asyncio.gather(*(stage.rpc(each, "ListTasks", {}) for each in gateways))
     assert [[task["id"] for task in each["tasks"]] for each in answers] == [[seen.task_id]] * 2
+
+
+@pytest.mark.parametrize("method", ["GetTask", "CancelTask"])
+async def test_a_gateway_without_voters_refuses_after_one_wait_for_them(stage: Stage, method: str) -> None:
+    """Waits in a row would outlast a stock client, which would get a timeout in place of the cause."""
+    hosts = cluster(stage, [stage.agent("long") for _ in range(3)])
+    gateway = joined_gateway(stage, hosts, "gate")
+    await stage.ready()
+    seen = stage.send(hosts[0], "steps=12 pace=0.01 hold=6")
+    await seen.at_least(5)
+    assert (await stage.task(gateway, seen.task_id))["id"] == seen.task_id
+    for each in hosts:
+        each.signal(signal.SIGSTOP)
+    answer = await stage.rpc(gateway, method, {"id": seen.task_id})
+    assert "cannot look up this id: 3 of 3 members do not answer" in answer["error"]["message"]

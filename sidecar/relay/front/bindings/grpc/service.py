@@ -149,9 +149,8 @@ class Service:
 
     async def _answer(self, operation: Operation, call: Call, context: ServicerContext) -> Message | None:
         """Handles a call. Returns the response of a unary one, and writes those of a streaming one."""
-        operations = await self._operations.for_request(
-            operation, call, await self._operations.locate(operation, call)
-        )
+        call, journal = await self._operations.locate(operation, call)
+        operations = await self._operations.for_request(operation, call, journal)
         if operation.streaming:
             with call.quota.stream():
                 return await self._run_cancellable(
