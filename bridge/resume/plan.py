@@ -218,7 +218,8 @@ class TaskWork:
     def _apply_step(self, position: int, body: Mapping[str, Any]) -> None:
         phase, call = body["phase"], body["call"]
         if phase in (CallPhase.INTENT, CallPhase.HELD):
-            is_effect = body.get("effect") in ("once", "idempotent")
+            # A resumed run journals its bookkeeping as repeatable, although that may turn out to be an outbox.
+            is_effect = body.get("effect") in ("once", "idempotent") or "is_books" in body
             names = ("places", "inserts", "counters", "origin", "sets_up")
             members = {name: body[name] for name in names if name in body}
             # A resume holds a write in doubt as a repeatable one, which must not replace the write's intent.

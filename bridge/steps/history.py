@@ -193,8 +193,10 @@ class History:
             self._allowed = {name: run + (run == plan.get("run")) for name, run in self._allowed.items()}
         self.dropped.update(plan.get("dropped", ()))
         self.left_out += [self._open.pop(call) for call in plan.get("dropped", ()) if call in self._open]
-        for side_call in filter(None, map(self._open.get, plan.get("waived", ()))):
-            side_call.is_late = True
+        for waived in filter(None, map(self._open.get, plan.get("waived", ()))):
+            waived.is_late = True
+            if waived.effect is Effect.REPEATABLE:  # an outbox, which a resumed run has taken for bookkeeping
+                self._apply_escalation(waived)
         withheld, names = {*plan.get("withheld", ())}, plan.get("renumbered", {})
         self._drawn = {
             call: ({names.get(key, key): ids[key] for key in ids}, server_ids)

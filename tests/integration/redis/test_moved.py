@@ -289,6 +289,66 @@ async def test_a_mail_in_flight_needs_a_review(local, server, shop, has_tools, a
     assert server("LLEN", "outbox") == count
 
 
+TWICE = """
+    kills = (DIRECTORY / "notes.log").read_text().count('"hold"')
+    def die_once(place):
+        if place == [FIRST_KILL, "after the mail", ""][kills]: note("hold"); time.sleep(600)
+
+    messages = [{"role": "user", "content": "pay"}]
+    while True:
+        answer = json.loads(post(MODEL, {"model": "m", "messages": messages, "tools": [TOOL]}))
+        messages.append(message := answer["choices"][0]["message"])
+        r.hset("session", "messages", json.dumps(messages))
+        if not message.get("tool_calls"): break
+        if len(messages) == 2 and not kills: (DIRECTORY / "note.txt").write_text("unrecorded")
+        else: die_once("in a later round")
+        messages.append({"role": "tool", "tool_call_id": message["tool_calls"][0]["id"], "content": "ok"})
+    die_once("after the answer")
+    r.lpush("outbox", message["content"])
+    die_once("after the mail")
+"""
+
+
+def pays_twice(asked):
+    return Reply(calls=[Call("pay", {})]) if len(asked.results) < 2 else Reply("Your order is paid")
+
+
+@pytest.mark.parametrize("first_kill", ["in a later round", "after the answer"])
+async def test_a_mail_of_a_resumed_run_is_not_repeated_after_a_second_kill(local, server, shop, first_kill):
+    await (agent := Agent("python", local, server, shop)).start()
+    with Provider(pays_twice) as model:
+        names = {"MODEL": f"{model.url}/v1/chat/completions", "TOOL": TOOL, "FIRST_KILL": first_kill}
+        code = agent.with_names({"python": TWICE}, **names)
+        task = agent.run("order", code, code)
+        await local.kill_agent(task)
+        await wait_for(lambda: len(local.noted("hold")) == 2, SLOW_S)
+        await local.kill_agent(task)
+        assert await agent.ends({"order": task}) == {"order": "completed"}
+    assert server("LLEN", "outbox") == "1"
+
+
+async def test_a_mail_in_flight_of_a_resumed_run_needs_a_review(local, server, shop):
+    source = TWICE.replace('    r.hset("session", "messages", json.dumps(messages))\n    ', "")
+
+    def reply(asked):
+        if len(asked.results) == 2:
+            server("CLIENT", "PAUSE", 600_000, "WRITE")
+        return pays_twice(asked)
+
+    await (agent := Agent("python", local, server, shop)).start()
+    with Provider(reply) as model:
+        names = {"MODEL": f"{model.url}/v1/chat/completions", "TOOL": TOOL, "FIRST_KILL": "in a later round"}
+        code = agent.with_names({"python": source}, **names)
+        task = agent.run("order", code, code)
+        await local.kill_agent(task)
+        await wait_for(lambda: "cmd=lpush" in server("CLIENT", "LIST"), SLOW_S)
+        await local.kill_agent(task)
+        await wait_for(lambda: "cmd=lpush" not in server("CLIENT", "LIST"), SLOW_S)
+        server("CLIENT", "UNPAUSE")
+        assert (await local.review(task))["call"].endswith("#LPUSH")
+    assert server("LLEN", "outbox") == "0"
+
+
 SKIPPING = """
     messages = [{"role": "user", "content": "pay"}]
     r.set(CASE, "empty")

@@ -302,9 +302,11 @@ def turn(context, message):  # noqa: C901
         sql(
             "INSERT INTO orders VALUES (?, ?)",
             str(uuid.uuid4()),
-            said + "!" * (IS_RESTARTED and "other outbox" in TRAITS),
+            f"{said} ({os.getpid()})" if "other outbox" in TRAITS else said,
         )
-        hold()
+        if '"hold"' not in (DIRECTORY / "notes.log").read_text():  # in whichever process first gets here
+            note("hold")
+            time.sleep(600)
     if "mails after" in TRAITS:
         use(context, "mail", "receipt!")
     if "jobs" in TRAITS:

@@ -238,8 +238,10 @@ async def test_a_cart_whose_tool_has_written_a_file_is_not_checked_out_empty(sho
 
 
 @pytest.mark.parametrize(("trait", "count"), [("outbox", 1), ("other outbox", 2)])
-async def test_a_row_with_the_last_answer_is_written_again_only_if_it_differs(shop, trait, count):
+@pytest.mark.parametrize("kills", [[], [2]], ids=["first run", "resumed run"])
+async def test_a_row_with_the_last_answer_is_written_again_only_if_it_differs(shop, trait, count, kills):
     await shop.begin("sqlite", trait)
+    shop.kills = kills
     task = await shop.answer(await shop.kill_in_tool("do mail:ann pay:5"))
     assert (said(task), rows(shop, "SELECT count(*) FROM orders")) == ("Turn 1 is done: mail ann, pay 5", [count])
 
