@@ -41,7 +41,7 @@ from bridge.jsontext import Json, object_at
 from bridge.lifecycle.queue import was_turned_away
 from bridge.review import DONE
 from bridge.steps.kinds.secret import Name, ShownSecrets, marks_of
-from bridge.steps.kinds.wait import Waits
+from bridge.steps.kinds.wait import WaitOrder, Waits
 
 OUTPUT: Final = "output"
 """The ``content`` of a secret that has occurred in the agent's output."""
@@ -126,6 +126,7 @@ class DrawnValues:
         self._has_checkpoint = self._is_offset = False
         self._bound_at = 0  # the position at which the newest run began
         self._waits: dict[str, Waits] = {}  # by process
+        self._wait_order = WaitOrder()
 
     # --- loading ----------------------------------------------------------------------------------------------
 
@@ -138,6 +139,7 @@ class DrawnValues:
     def apply(self, position: int, kind: Kind, body: Mapping[str, Any]) -> None:
         """Applies an entry of ``READ_KINDS``, with its ``sealed`` members opened."""
         self.shown.apply(body.get("event"))
+        self._wait_order.apply(position, kind, body)
         if kind is Kind.BOUND:
             if body.get("fresh"):
                 self._bound_at = position
@@ -251,7 +253,7 @@ class DrawnValues:
             values |= each.get("clocks", {}) | each.get("drawn", {})
         # A fork's copies are not in the order of their steps.
         waits = [(at, each["waits"]) for at, each in own if "waits" in each and "copied" not in each]
-        self._waits[process] = Waits(self.run, waits)
+        self._waits[process] = Waits(self.run, self._wait_order.placed(waits))
         return process, values
 
     def waits_of(self, process: str) -> Waits:

@@ -21,8 +21,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from math import inf
+from operator import itemgetter
 from typing import Any, Final
 
+from bridge.calls.stored.ledger import CallPhase
+from bridge.entries import begins_run
+from bridge.journal import Kind
 from bridge.jsontext import Json
 from bridge.step_kinds import COMMANDS
 from bridge.steps.actions import Progress
@@ -56,6 +60,41 @@ class Wait:
     def due_ms(self) -> int:
         """The wall-clock time at which it has run its length."""
         return self.began_ms + self.length_ms
+
+
+class WaitOrder:
+    """Places the ``values`` entries with waits among the steps.
+
+    A re-run journals the waits that no earlier run has, such as those of a run without a hook. Such an entry
+    belongs before the step that was replayed next, although that step is older.
+    """
+
+    def __init__(self) -> None:
+        self._places: dict[int, int] = {}
+        self._unplaced: list[int] = []  # no step has followed them yet
+        self._outcomes: dict[int, int] = {}  # their positions, by call
+        self._given_at = 0  # the newest outcome that the run has been replayed
+
+    def apply(self, position: int, kind: Kind, body: Mapping[str, Any]) -> None:
+        """Applies the journal's next entry."""
+        phase = body["phase"] if kind is Kind.CALL else None
+        if begins_run(kind, body):
+            self._unplaced, self._given_at = [], 0
+        elif phase == CallPhase.VALUES and "waits" in body:
+            self._unplaced.append(position)
+        elif phase == CallPhase.INTENT:
+            self._unplaced = []
+        elif phase in (CallPhase.ANSWER, CallPhase.FAILED):
+            self._outcomes[body["call"]] = position
+        elif phase == CallPhase.REPLAYED:
+            place = max(body["call"], self._given_at + 1)
+            self._places |= {at: min(at, place) for at in self._unplaced}
+            self._unplaced = []
+            self._given_at = max(self._given_at, self._outcomes.get(body["call"], 0))
+
+    def placed(self, entries: Iterable[tuple[int, list[Any]]]) -> list[tuple[int, list[Any]]]:
+        """Returns some entries' positions and ``waits`` as ``Waits`` takes them."""
+        return sorted(((self._places.get(at, at), waits) for at, waits in entries), key=itemgetter(0))
 
 
 class Waits:

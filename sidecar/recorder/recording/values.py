@@ -24,7 +24,7 @@ OUTPUT_WAIT_S = 5.0
 """How long a call with a replayed secret waits for an output that it may have overtaken."""
 _READ = (
     "reason", "unsent", "phase", "run", "miss", "outdated", "fresh", "state", "effects", "event", "withheld",
-    "renumbered",
+    "renumbered", "call",
 )  # fmt: skip
 _REUSED = "uses a replayed secret for other content"
 

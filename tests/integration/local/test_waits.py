@@ -481,3 +481,23 @@ async def test_a_cut_wait_keeps_its_end_through_two_kills(local, world):
     assert first + CUT_S + 3.9 < ended < last + CUT_S + 4
     assert [end - begin < 3.9 for begin, end in local.noted("twice")] == [False, True, True]
     assert len(world.seen) == 2
+
+
+async def test_waits_that_only_a_replay_has_served_are_skipped_after_a_second_kill(local, world):
+    """So it is, too, after a first run without a hook."""
+    await local.start()
+    code = """
+        for number in range(3):
+            if IS_RESTARTED:
+                with spent(): await asyncio.sleep(2)
+            call(f'/pay{number}')
+        kills = (DIRECTORY / 'notes.log').read_text().count('"hold"')
+        if kills < 2: note('hold'); threading.Event().wait()
+    """
+    task = send(local, world, "late", [code], is_node=False)
+    for count in (1, 2):
+        await wait_for(lambda: len(local.noted("hold")) == count, SLOW_S)  # noqa: B023
+        os.kill(local.sidecar.notes("start")[-1]["pid"], signal.SIGKILL)
+    await local.result(task)
+    assert [end - begin < 1.9 for begin, end in local.noted("late")] == [False] * 3 + [True] * 3
+    assert len(world.seen) == 3

@@ -2,8 +2,9 @@ from math import inf
 
 import pytest
 
+from bridge.journal import Kind
 from bridge.steps.actions import Progress
-from bridge.steps.kinds.wait import STALLED_ASKS, Waits
+from bridge.steps.kinds.wait import STALLED_ASKS, WaitOrder, Waits
 
 LATE = 1_000_000
 
@@ -119,3 +120,27 @@ def test_a_heartbeat_goes_on_from_its_last_beat():
     run.end(run.begin())
     run.end(run.begin(asked_at=4))
     assert run.new == []
+
+
+@pytest.mark.parametrize(
+    ("first", "again", "places"),
+    [
+        ("intent:1 answer:1 intent:3 answer:3", "waits replayed:1 waits replayed:3 waits", [1, 3, 10]),
+        ("intent:1 intent:2 answer:1 answer:2", "replayed:1 waits replayed:2", [4]),
+        ("intent:1 answer:1", "waits intent:5 replayed:1", [4]),
+        ("intent:1 answer:1", "waits run replayed:1", [4]),
+    ],
+    ids=["in a row", "after an outcome", "before a new step", "cut by a kill"],
+)
+def test_the_waits_of_a_replay_are_placed_before_the_step_that_followed(first, again, places):
+    order, entries = WaitOrder(), []
+    for position, word in enumerate(f"{first} run {again}".split(), 1):
+        phase, _, call = word.partition(":")
+        if phase == "run":
+            order.apply(position, Kind.BOUND, {"fresh": True})
+        elif phase == "waits":
+            order.apply(position, Kind.CALL, {"phase": "values", "waits": []})
+            entries.append((position, []))
+        else:
+            order.apply(position, Kind.CALL, {"phase": phase, "call": int(call)})
+    assert [place for place, _ in order.placed(entries)] == places
