@@ -253,7 +253,7 @@ class DrawnValues:
             values |= each.get("clocks", {}) | each.get("drawn", {})
         # A fork's copies are not in the order of their steps.
         waits = [(at, each["waits"]) for at, each in own if "waits" in each and "copied" not in each]
-        self._waits[process] = Waits(self.run, self._wait_order.placed(waits))
+        self._waits[process] = Waits(self.run, self._wait_order.reordered(waits))
         return process, values
 
     def waits_of(self, process: str) -> Waits:

@@ -70,31 +70,32 @@ class WaitOrder:
     """
 
     def __init__(self) -> None:
-        self._places: dict[int, int] = {}
-        self._unplaced: list[int] = []  # no step has followed them yet
-        self._outcomes: dict[int, int] = {}  # their positions, by call
-        self._given_at = 0  # the newest outcome that the run has been replayed
+        self._moved: dict[int, int] = {}  # the entries' new positions
+        self._unfollowed: list[int] = []  # the entries that no step has followed yet
+        self._outcomes: dict[int, int] = {}  # the outcomes' positions, by call
+        self._reached = 0  # the position of the newest outcome that the run has had, or of its newest intent
 
     def apply(self, position: int, kind: Kind, body: Mapping[str, Any]) -> None:
         """Applies the journal's next entry."""
         phase = body["phase"] if kind is Kind.CALL else None
         if begins_run(kind, body):
-            self._unplaced, self._given_at = [], 0
+            self._unfollowed, self._reached = [], 0
         elif phase == CallPhase.VALUES and "waits" in body:
-            self._unplaced.append(position)
+            self._unfollowed.append(position)
         elif phase == CallPhase.INTENT:
-            self._unplaced = []
+            self._unfollowed, self._reached = [], position
         elif phase in (CallPhase.ANSWER, CallPhase.FAILED):
             self._outcomes[body["call"]] = position
         elif phase == CallPhase.REPLAYED:
-            place = max(body["call"], self._given_at + 1)
-            self._places |= {at: min(at, place) for at in self._unplaced}
-            self._unplaced = []
-            self._given_at = max(self._given_at, self._outcomes.get(body["call"], 0))
+            # Parallel steps overlap, and a wait must stay after everything that the run has had before it.
+            earliest = max(body["call"], self._reached + 1)
+            self._moved |= {at: min(at, earliest) for at in self._unfollowed}
+            self._unfollowed = []
+            self._reached = max(self._reached, self._outcomes.get(body["call"], 0))
 
-    def placed(self, entries: Iterable[tuple[int, list[Any]]]) -> list[tuple[int, list[Any]]]:
-        """Returns some entries' positions and ``waits`` as ``Waits`` takes them."""
-        return sorted(((self._places.get(at, at), waits) for at, waits in entries), key=itemgetter(0))
+    def reordered(self, entries: Iterable[tuple[int, list[Any]]]) -> list[tuple[int, list[Any]]]:
+        """Returns pairs of a position and ``waits``, moved to their new positions and sorted by those."""
+        return sorted(((self._moved.get(at, at), waits) for at, waits in entries), key=itemgetter(0))
 
 
 class Waits:

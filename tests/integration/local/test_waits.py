@@ -484,7 +484,7 @@ async def test_a_cut_wait_keeps_its_end_through_two_kills(local, world):
 
 
 async def test_waits_that_only_a_replay_has_served_are_skipped_after_a_second_kill(local, world):
-    """So it is, too, after a first run without a hook."""
+    """The first run has no waits here, like one that no hook has watched."""
     await local.start()
     code = """
         for number in range(3):

@@ -127,7 +127,7 @@ def test_a_heartbeat_goes_on_from_its_last_beat():
     [
         ("intent:1 answer:1 intent:3 answer:3", "waits replayed:1 waits replayed:3 waits", [1, 3, 10]),
         ("intent:1 intent:2 answer:1 answer:2", "replayed:1 waits replayed:2", [4]),
-        ("intent:1 answer:1", "waits intent:5 replayed:1", [4]),
+        ("intent:1 answer:1", "waits intent:5 waits replayed:1", [4, 6]),
         ("intent:1 answer:1", "waits run replayed:1", [4]),
     ],
     ids=["in a row", "after an outcome", "before a new step", "cut by a kill"],
@@ -143,4 +143,4 @@ def test_the_waits_of_a_replay_are_placed_before_the_step_that_followed(first, a
             entries.append((position, []))
         else:
             order.apply(position, Kind.CALL, {"phase": phase, "call": int(call)})
-    assert [place for place, _ in order.placed(entries)] == places
+    assert [place for place, _ in order.reordered(entries)] == places
