@@ -678,7 +678,7 @@ class PairReads(MemberReads):
         """Returns the dispatches under a message key. Both hosts record each; only its voter marks it answered."""
         own = await self._local.keys(key_hash)
         try:
-            remote = await self._call_peer("the outcome of this message", lambda peer: peer.keys(key_hash)) or []
+            remote = await self._call_peer("this task or message", lambda peer: peer.keys(key_hash)) or []
         except StoreUnavailable:
             if not own:
                 raise

@@ -538,7 +538,7 @@ class RemoteReads:
         if not (members or certain):  # as in ``find``, a cluster that has not formed has no tasks
             return [*own]
         missing = ((min(members, VOTERS_PER_HANDOFF) if certain else members) - 1) // 2
-        replies = await self.every("cannot look up this id", lambda peer: peer.keys(key_hash), missing=missing)
+        replies = await self.every("this task or message", lambda peer: peer.keys(key_hash), missing=missing)
         return merge_keys([own, *replies.values()])
 
     async def list_tasks(

@@ -206,7 +206,7 @@ class Call:
         request: the HTTP request, if the agent could be sent it as it is.
         tap: gets the agent's response to that request.
         pass_on: proxies the request; None if the agent is down, lacks its version, or must not decide.
-        journal: the journal of the task that it names, if found already. A message may begin another, so has none.
+        journal: the journal of the task that it names, once found. Empty for a send, which may begin a new one.
     """
 
     params: Json
@@ -257,7 +257,11 @@ class Operations:
         return self._service.stale
 
     async def locate(self, operation: Operation, call: Call) -> tuple[Call, str | None]:
-        """Returns the request and the journal of its task: "" if that has none, and None if it names none.
+        """Looks up the journal of the task that a request names.
+
+        Returns:
+            The request, with ``Call.journal`` set if that applies, and the journal: "" if the task has none, and
+            None if the request names no task.
 
         Raises:
             StoreError: the journals cannot be read.

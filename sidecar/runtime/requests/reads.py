@@ -41,8 +41,8 @@ from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.sessions import OwnLease
 
 COMMIT_WAIT_S = 1.0
-SECOND_TRY_S = 0.75
-"""The limit of a read after one that has waited for the voters in vain. A client waits five seconds in total."""
+FALLBACK_TIMEOUT_S = 0.75
+"""The timeout of the fallback read after a lookup without a majority. A client waits five seconds in total."""
 
 STALE_S = 0.5
 """How long responses are marked after an unconfirmed read. It covers the time until its response starts."""
@@ -240,7 +240,7 @@ class TaskQueries:
         except StoreUnavailable:
             view = None
             with suppress(TimeoutError):  # a replica that is cut off still serves what it has
-                async with fair_timeout(SECOND_TRY_S):
+                async with fair_timeout(FALLBACK_TIMEOUT_S):
                     view = await store.view(public)
             if view is None:
                 raise

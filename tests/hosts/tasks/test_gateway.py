@@ -58,4 +58,4 @@ async def test_a_gateway_without_voters_refuses_after_one_wait_for_them(stage: S
     for each in hosts:
         each.signal(signal.SIGSTOP)
     answer = await stage.rpc(gateway, method, {"id": seen.task_id})
-    assert "cannot look up this id: 3 of 3 members do not answer" in answer["error"]["message"]
+    assert "this task or message: 3 of 3 members do not answer" in answer["error"]["message"]
