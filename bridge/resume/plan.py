@@ -218,8 +218,7 @@ class TaskWork:
     def _apply_step(self, position: int, body: Mapping[str, Any]) -> None:
         phase, call = body["phase"], body["call"]
         if phase in (CallPhase.INTENT, CallPhase.HELD):
-            # A resumed run journals its bookkeeping as repeatable, although that may turn out to be an outbox.
-            is_effect = body.get("effect") in ("once", "idempotent") or "is_books" in body
+            is_effect = body.get("effect") in ("once", "idempotent") or "was_guarded" in body
             names = ("places", "inserts", "counters", "origin", "sets_up")
             members = {name: body[name] for name in names if name in body}
             # A resume holds a write in doubt as a repeatable one, which must not replace the write's intent.
@@ -450,8 +449,8 @@ class TaskWork:
             answers = (call.answered_at for loop in task.loops for call in loop.calls if call.reply is not None)
             first_answer = min(answers, default=inf)
             late = {call for call in books if call > first_answer}
-        late -= self._blamed
         earlier = {place for call, step in steps.items() if call not in late for place in step.places}
+        late -= self._blamed
         return sorted(call for call in late if not steps[call].origin and earlier.isdisjoint(steps[call].places))
 
     def _inside(self, skipped: Sequence[_Round], rounds: Sequence[_Round]) -> set[int]:

@@ -97,6 +97,7 @@ class History:
         self.last_asked: Recording | None = None
         self.resumes, self.dropped = False, set[int]()
         self.left_out: list[Recording] = []
+        self._were_guarded: set[int] = set()  # see ``Intent.was_guarded``
         self._placed: dict[str, int] = {}  # see ``place``: the recordings by key
         self._drawn: dict[int, tuple[Json, Json]] = {}  # by call, what it has added to ``ids`` and ``server_ids``
         self._contexts: set[str] = set()  # that children are known to have
@@ -195,7 +196,7 @@ class History:
         self.left_out += [self._open.pop(call) for call in plan.get("dropped", ()) if call in self._open]
         for waived in filter(None, map(self._open.get, plan.get("waived", ()))):
             waived.is_late = True
-            if waived.effect is Effect.REPEATABLE:  # an outbox, which a resumed run has taken for bookkeeping
+            if waived.call in self._were_guarded and not waived.effect.guarded:  # it may be an outbox
                 self._apply_escalation(waived)
         withheld, names = {*plan.get("withheld", ())}, plan.get("renumbered", {})
         self._drawn = {
@@ -233,6 +234,8 @@ class History:
         self._note_ids(intent)
         before, begun = self._open.get(intent.call), Recording.of(intent)
         self._open[begun.call] = begun
+        if intent.was_guarded:
+            self._were_guarded.add(begun.call)
         if before is not None and is_refused:
             begun.refused_at = before.answer_at or before.refused_at
         self.targets.add(begun.target)

@@ -36,6 +36,7 @@ class Intent(NamedTuple):
         request: see ``requests``.
         checkpoint, exact, signed, spliced, has_token, has_tools: see ``bridge.resume.loops``.
         is_books: it writes only the application's bookkeeping.
+        was_guarded: it is repeatable only because a resumed run has taken it for bookkeeping.
     """
 
     phase: str = ""
@@ -80,6 +81,7 @@ class Intent(NamedTuple):
     has_token: bool = False
     has_tools: bool = False
     is_books: bool = False
+    was_guarded: bool = False
 
     @classmethod
     def of(cls, body: Mapping[str, Any]) -> Intent:

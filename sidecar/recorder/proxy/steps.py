@@ -96,6 +96,12 @@ class StepRequest(NamedTuple):
         """Carries the request out unrecorded."""
         await self.performer.forward(self)
 
+    def as_repeatable(self) -> StepRequest:
+        """Returns a write that a resumed run may send regardless of the earlier runs' effects."""
+        was_guarded = self.call.effect.guarded and "is_books" in self.members
+        members = self.members | ({"was_guarded": True} if was_guarded else {})
+        return self._replace(call=replace(self.call, effect=Effect.REPEATABLE), members=members)
+
 
 class Performer:
     """Does the part of one request that depends on its kind. The first four methods have no default.

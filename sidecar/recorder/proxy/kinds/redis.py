@@ -113,11 +113,11 @@ class RedisCall(FunctionCall):
             table.learn(question, replies[0])
         self._keys = table.keys_of(asked["commands"], await self._ask(table.key_questions(asked["commands"])))
         call, data = redis.identify(asked, table, context, is_repeatable=self._is_repeatable or is_progress)
-        members = Json()
+        members, is_live = Json(), False
         with suppress(CallRefused, StoreError):  # the recorder will meet it too
             members, is_live = await self._judge(call)
-            call = replace(call, effect=Effect.REPEATABLE) if is_live else call
-        await self._recorder.answer(self.request(call, self._token, data, self._hung_up)._replace(members=members))
+        request = self.request(call, self._token, data, self._hung_up)._replace(members=members)
+        await self._recorder.answer(request.as_repeatable() if is_live else request)
 
     def _is_progress(self) -> bool:
         command, *others = self._asked["commands"]

@@ -30,7 +30,6 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from itertools import zip_longest
@@ -510,11 +509,10 @@ class _Commit(LocalPerformer):
         request, writes = self._identify()
         runs = recorder.runs_of(asked["token"].removesuffix("?"))
         judged, self._is_live = await recorder.steps.judge_write(runs, writes)
-        if self._is_live:
-            request = request._replace(call=replace(request.call, effect=Effect.REPEATABLE))
+        request = self._judged(request, judged)
         watching = spawn(self._watch(closed))
         try:
-            await recorder.answer(self._judged(request, judged))
+            await recorder.answer(request.as_repeatable() if self._is_live else request)
         except UpstreamFailed:
             if mode != "replayed" or sql is None:
                 raise

@@ -481,6 +481,16 @@ def test_a_write_that_only_follows_the_last_answer_is_replayed_if_it_is_made_aga
     assert (at["saved"] in plan.dropped, at["sent"] in plan.dropped, plan.waived) == (True, False, [at["sent"]])
 
 
+def test_a_blamed_write_after_the_last_answer_does_not_turn_its_outbox_into_bookkeeping():
+    journal, outbox = Journal(), "sql:/app.db#outbox"
+    journal.loop(called("mail"), said("Your order is on its way."), work={0: journal.use})
+    blamed = write(journal, outbox)
+    journal.note("resume", blamed=[blamed])
+    sent = write(journal, outbox)
+    plan = journal.plan([outbox])
+    assert (blamed in plan.dropped, plan.waived) == (True, [sent])
+
+
 @pytest.mark.parametrize("is_in_doubt", [False, True])
 def test_a_task_without_tools_does_not_drop_a_write_that_only_follows_its_answer(is_in_doubt):
     journal, outbox = Journal(), "sql:/app.db#outbox"

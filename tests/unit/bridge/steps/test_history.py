@@ -406,3 +406,11 @@ def test_a_run_that_was_given_a_failure_may_go_on_but_not_run_again(history):
     assert (history.ledger().review(rerun=False), history.ledger().review()["reason"]) == (None, "unknown_effect")
     history.begin(pay("p"), replaces=number)
     assert history.ledger().review(rerun=False)["reason"] == "unknown_effect"
+
+
+@pytest.mark.parametrize("was_guarded", [True, False], ids=["a resumed run's write", "declared repeatable"])
+def test_a_waived_write_in_doubt_is_an_open_effect_unless_it_was_declared_repeatable(was_guarded):
+    history = History()
+    write = history.begin(pay("mail", Effect.REPEATABLE), is_books=True, was_guarded=was_guarded)
+    history.add("resume", 0, run=2, waived=[write])
+    assert history.playback(2).unused[write].is_open_effect is was_guarded
